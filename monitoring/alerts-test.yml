@@ -32,12 +32,16 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="mirror_halted", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="mirror_unproven", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="mirror_behind", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="master_key_missing", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="records_undecryptable", level="unavailable"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="key_change_stuck", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="unclaimed_records", level="healthy"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="task_stalled", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="oidc_keys_stale", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 29}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 33}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -68,8 +72,12 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogMirrorHalted", alertstate="firing", kind="mirror_halted", level="degraded", severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogMirrorUnproven", alertstate="firing", kind="mirror_unproven", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogMirrorBehind", alertstate="firing", kind="mirror_behind", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogMasterKeyMissing", alertstate="firing", kind="master_key_missing", level="degraded", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogRecordsUndecryptable", alertstate="firing", kind="records_undecryptable", level="unavailable", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogKeyChangeStuck", alertstate="firing", kind="key_change_stuck", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogUnclaimedRecords", alertstate="firing", kind="unclaimed_records", level="healthy", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTaskStalled", alertstate="firing", kind="task_stalled", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogOidcKeysStale", alertstate="firing", kind="oidc_keys_stale", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
 

@@ -258,6 +258,33 @@ groups:
           summary: A mirror has not been complete for 5 minutes
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#mirror_behind
+      - alert: TidelogMasterKeyMissing
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="master_key_missing"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: A node lacks a master key, or would lack one after a restart
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#master_key_missing
+      - alert: TidelogRecordsUndecryptable
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="records_undecryptable"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: A node cannot decrypt some records
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#records_undecryptable
+      - alert: TidelogKeyChangeStuck
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="key_change_stuck"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: The start of encryption, or the rotation of a master key, makes no progress
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#key_change_stuck
       - alert: TidelogMoveStuck
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="move_stuck"}) > 0
         for: 30s
@@ -305,6 +332,15 @@ groups:
           summary: Share group {{ $labels.share_group }} has {{ $value }} dead letters of {{ $labels.channel }}
           description: Run `tidelog group dead-letters` for their reasons. Then retry or discard them.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#dead_letters
+      - alert: TidelogOidcKeysStale
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="oidc_keys_stale"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A node cannot refresh the keys of the OIDC provider
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#oidc_keys_stale
       - alert: TidelogTaskStalled
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="task_stalled"}) > 0
         for: 30s

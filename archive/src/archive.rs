@@ -261,7 +261,7 @@ impl Archive {
     }
 }
 
-fn same_content(object: &str, expected: &[u8], found: &[u8]) -> Result<(), ArchiveError> {
+pub(crate) fn same_content(object: &str, expected: &[u8], found: &[u8]) -> Result<(), ArchiveError> {
     if expected == found {
         return Ok(());
     }

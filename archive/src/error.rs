@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{CopyFault, SealedFault};
 use tidelog_wire::ids::{LogId, Offset};
@@ -84,6 +85,9 @@ pub enum ArchiveError {
          the object from another copy, or take a new backup"
     )]
     Backup { object: String, fault: ManifestFault },
+    /// An intact batch cannot be decrypted, or the archive would lack its key.
+    #[error("{source} (offset {offset} in the archive)")]
+    Key { offset: Offset, source: KeyError },
 }
 
 impl ArchiveError {

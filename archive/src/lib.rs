@@ -32,6 +32,7 @@ mod error;
 mod history;
 mod inventory;
 mod isolating;
+mod keys;
 mod manifest;
 mod names;
 mod objects;
@@ -49,6 +50,7 @@ pub use download::{download, salvage};
 pub use error::ArchiveError;
 pub use history::{Inclusion, history_up_to};
 pub use inventory::{Absent, PieceBytes, StoredLog};
+pub use keys::{KEY_FILES_AT_ONCE, ListedKeys};
 pub use manifest::{AppendTimes, Manifest, ManifestFault};
 pub use names::{
     ArchiveId, ArchivedSegment, BACKUP_NAME_BYTES_MAX, BackupName, PIECE_BYTES, StoredCheckpoint,

@@ -10,6 +10,7 @@
 //! | `<id>/groups/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a raft group |
 //! | `<id>/backups/<name>/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a backup |
 //! | `<id>/backups/<name>/manifest.json` | manifest of a backup |
+//! | `<id>/keys/<generation>/<key>-<master key>.key` | a wrapped key of a channel |
 //!
 //! `<id>` is an [`ArchiveId`]. `<segment>` is `<base>-<end>-<chain_start>-<chain_end>`. Offsets have a fixed
 //! width, so a sorted listing is in the order of the log. `<digest>` is the first half of the SHA-256.
@@ -26,6 +27,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use tidelog_engine::encryption::{KeyId, MasterKeyId, key_file};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{
     Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, Partition, RaftIndex, Term,
@@ -234,6 +236,26 @@ impl Names {
         format!("{folder}{group}/{}-{}-{digest}.checkpoint", term.get(), index.get())
     }
 
+    /// The folder of all key files.
+    pub(crate) fn all_keys(self) -> String {
+        format!("{}/keys/", self.id)
+    }
+
+    /// The folder of those of one channel.
+    pub(crate) fn keys(self, generation: Generation) -> String {
+        format!("{}{generation}/", self.all_keys())
+    }
+
+    pub(crate) fn key(self, generation: Generation, (key, master): (KeyId, MasterKeyId)) -> String {
+        format!("{}{}", self.keys(generation), key_file::name_of(key, master))
+    }
+
+    pub(crate) fn parse_key(self, name: &str) -> Option<(Generation, (KeyId, MasterKeyId))> {
+        let (generation, file) = name.strip_prefix(&self.all_keys())?.split_once('/')?;
+        let (generation, ids) = (Generation(generation.parse().ok()?), key_file::parse_name(file)?);
+        (self.key(generation, ids) == name).then_some((generation, ids))
+    }
+
     /// The segment of a manifest's name.
     pub(crate) fn parse_manifest(self, name: &str) -> Option<ArchivedSegment> {
         let (log, file) = parse_log(name.strip_prefix(&self.logs())?)?;
@@ -325,6 +347,10 @@ mod tests {
         let digest = "ba7816bf8f01cfea414140de5dae2223";
         let key = "00000000000000000100-00000000000000000250-00000000000000ab-ffffffffffffffff";
         let names = [
+            (
+                NAMES.key(Generation(7), (KeyId(1), MasterKeyId(2))),
+                format!("{id}/keys/7/0000000000000001-0000000000000002.key"),
+            ),
             (NAMES.marker(), format!("clusters/{id}")),
             (NAMES.manifest(&segment()), format!("{id}/logs/7/3/{key}.json")),
             (

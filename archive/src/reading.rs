@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use lru::LruCache;
+use tidelog_engine::encryption::{Cipher, NoKeys};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::{FramePlace, SealedFault, SealedIndex, SealedReader};
 use tidelog_engine::storage::{Position, Storage};
@@ -352,7 +353,7 @@ impl ArchiveReader {
     /// older. If timestamps are out of order, later records may be older again. `offsets` begins at the log start,
     /// and ends with a segment.
     ///
-    /// The first call for a log reads all its manifests.
+    /// The first call for a log reads all its manifests. Encrypted batches need the keys of the reader in [`ArchiveReader::before`].
     ///
     /// # Errors
     /// As [`ArchiveReader::read`]. It also fails if the archive lacks one of `offsets` that may be the result.
@@ -403,6 +404,7 @@ struct Search<'a> {
     listing: &'a Listing,
     segments: &'a [ArchivedSegment],
     start: Offset,
+    cipher: &'a dyn Cipher,
 }
 
 impl Shared {
@@ -419,7 +421,8 @@ impl Shared {
         let behind =
             listing.segments.partition_point(|segment| segment.base < missing.unwrap_or(offsets.end));
         let segments = listing.segments.get(first..behind).unwrap_or_default();
-        let search = Search { shared: self, listing: &listing, segments, start: offsets.start };
+        let cipher = before.map_or::<&dyn Cipher, _>(&NoKeys, |before| before.log.cipher());
+        let search = Search { shared: self, listing: &listing, segments, start: offsets.start, cipher };
         let found = match (time, missing) {
             (Some(time), _) => search.at(time).await?,
             (None, None) => search.newest().await?,
@@ -443,9 +446,11 @@ impl Search<'_> {
                 let mut opened = self.shared.open(segment).await?;
                 let index = self.shared.index(&mut opened).await?;
                 let search = self.shared.complete(&mut opened, |reader, file| {
-                    reader.offset_at_time(file, &index, self.start, time)
+                    reader.offset_at_time(file, &index, self.start, time, self.cipher)
                 });
-                if let Some(found) = search.await? {
+                if let Some(found) =
+                    search.await?.map_err(|(offset, source)| ArchiveError::Key { offset, source })?
+                {
                     return Ok(Some(found));
                 }
             }

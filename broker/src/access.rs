@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `authentication` | the check of passwords |
+//! | `tokens` | logins with the token of an OIDC provider |
 //! | `users` | lists and changes users, permissions and quotas |
 //! | `certificates` | the certificates of this node and of its clients; revocations |
 //! | `quotas`, `buckets` | lets requests wait for their quota |
@@ -13,6 +14,7 @@ pub(crate) mod authentication;
 mod buckets;
 pub(crate) mod certificates;
 pub(crate) mod quotas;
+pub(crate) mod tokens;
 mod users;
 
 use std::sync::{Arc, OnceLock};
@@ -37,6 +39,7 @@ pub(crate) struct Shared {
     admin_certificate: OnceLock<HostCredentials>,
     certificates: certificates::Certificates,
     buckets: buckets::Buckets,
+    tokens: OnceLock<Arc<dyn tokens::Tokens>>,
 }
 
 impl Shared {
@@ -47,6 +50,7 @@ impl Shared {
             admin_certificate: OnceLock::new(),
             certificates: certificates::Certificates::default(),
             buckets: buckets::Buckets::default(),
+            tokens: OnceLock::new(),
         }
     }
 

@@ -28,7 +28,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{NodeHandle, Pace};
 use tidelog_state::command::Owner;
-use tidelog_wire::access::Principal;
+use tidelog_wire::access::{Attributes, Principal};
 use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, NodeId, TimestampMs};
 use tokio::sync::watch;
 
@@ -50,7 +50,7 @@ pub struct Context {
     pub(crate) principal: Option<Principal>,
     /// The same, as logs know the client.
     pub(crate) owner: Owner,
-    /// Where the client connects from, for the log.
+    /// Where the client connects from. The port is 0 if it is unknown.
     pub(crate) address: Option<SocketAddr>,
     /// The certificate with which the client has connected.
     pub(crate) certificate: Option<CertificateId>,
@@ -119,8 +119,13 @@ impl Context {
         certificate: Option<CertificateId>,
     ) -> Arc<Self> {
         let shared = Arc::clone(&self.shared);
-        let caller =
-            principal.clone().map_or(Caller::Unlimited, |client| Caller::new(client, &shared.admins));
+        let attributes = Attributes {
+            address: address.map(|address| address.ip().to_canonical()),
+            ..Attributes::default()
+        };
+        let caller = principal.as_ref().map_or(Caller::Unlimited, |client| {
+            Caller::new(client.clone(), attributes, self.is_admin(client))
+        });
         let owner = principal.as_ref().map_or(Owner::NODES, Owner::of);
         Arc::new(Self { shared, caller, principal, owner, address, certificate, connection: OnceLock::new() })
     }
@@ -236,6 +241,11 @@ impl Context {
             Ok(handle) => handle.watchdog().watch(name, Pace::Regular, task),
             Err(_) => Box::pin(task),
         });
+    }
+
+    /// The entries of `access.admins`.
+    pub(crate) fn admins(&self) -> &BTreeSet<Principal> {
+        &self.shared.admins
     }
 
     pub(crate) fn budgets(&self) -> &Budgets {

@@ -54,6 +54,8 @@ tidelog_consensus::metrics! {
         certificate_renewals: Counter = "tidelog_certificate_renewals_total",
         /// New certificate files that the node cannot use; it keeps the old certificate.
         certificate_refusals: Counter = "tidelog_certificate_refusals_total",
+        /// Failed attempts to load the master keys again; the node keeps the old ones.
+        master_key_refusals: Counter = "tidelog_master_key_refusals_total",
         /// Accepted connections of Kafka clients.
         kafka_connections_opened: Counter = "tidelog_kafka_connections_opened_total",
         /// Closed connections of Kafka clients.
@@ -62,10 +64,22 @@ tidelog_consensus::metrics! {
         kafka_connections_refused: Counter = "tidelog_kafka_connections_refused_total",
         /// Connections of Kafka clients closed because of invalid requests or slow reading.
         kafka_connections_broken: Counter = "tidelog_kafka_connections_broken_total",
-        /// Kafka clients with a wrong password or certificate.
+        /// Kafka clients with a wrong password, token or certificate.
         kafka_logins_failed: Counter = "tidelog_kafka_logins_failed_total",
+        /// Connections of Kafka clients closed because they sent a request after the session of their token.
+        kafka_sessions_expired: Counter = "tidelog_kafka_sessions_expired_total",
         /// Received Kafka requests.
         kafka_requests: Counter = "tidelog_kafka_requests_total",
+        /// Tokens of the OIDC provider that gave a login. Each HTTP request counts.
+        tokens_accepted: Counter = "tidelog_tokens_accepted_total",
+        /// Refused tokens.
+        tokens_refused: Counter = "tidelog_tokens_refused_total",
+        /// Logins with a token that the node could not judge, usually because it lacked a key of the provider.
+        tokens_undecided: Counter = "tidelog_tokens_undecided_total",
+        /// Attempts to fetch the keys of the OIDC provider.
+        oidc_refreshes: Counter = "tidelog_oidc_refreshes_total",
+        /// Failed attempts to fetch the keys of the OIDC provider.
+        oidc_refresh_failures: Counter = "tidelog_oidc_refresh_failures_total",
         /// Resident memory that the node plans with: `limits.memory`, or its default.
         memory_limit: Gauge = "tidelog_memory_limit_bytes",
         /// Limit of the bytes of all large requests.

@@ -1,6 +1,7 @@
 //! Time, threads and random numbers. No other file of the crate gets them from the operating system or from
 //! tokio, so a simulator can run the broker in one thread with virtual time.
 
+use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +21,30 @@ pub trait Random: fmt::Debug + Send + Sync {
     fn number(&self) -> io::Result<u128>;
 }
 
-/// The random numbers of the operating system.
+/// The random numbers of the operating system. Each thread draws them in blocks, because each encrypted batch needs two.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemRandom;
 
+/// Numbers that one system call returns.
+const NUMBERS_DRAWN: usize = 128;
+
+thread_local! {
+    /// The numbers that this thread has drawn and not used.
+    static DRAWN: RefCell<Vec<u128>> = const { RefCell::new(Vec::new()) };
+}
+
 impl Random for SystemRandom {
     fn number(&self) -> io::Result<u128> {
-        let mut bytes = [0; 16];
-        // The system returns up to 256 bytes completely or not at all.
-        rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
-        Ok(u128::from_be_bytes(bytes))
+        DRAWN.with_borrow_mut(|drawn| {
+            if drawn.is_empty() {
+                let mut block = [[0_u8; 16]; NUMBERS_DRAWN];
+                // A signal may end the call early, but not within the first 256 bytes.
+                let bytes =
+                    rustix::rand::getrandom(block.as_flattened_mut(), rustix::rand::GetRandomFlags::empty())?;
+                drawn.extend(block.into_iter().take(bytes / 16).map(u128::from_be_bytes));
+            }
+            drawn.pop().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        })
     }
 }
 
@@ -40,7 +55,7 @@ pub struct Effects {
     pub executor: Arc<dyn Executor>,
     /// Measures durations.
     pub clock: Arc<dyn Clock>,
-    /// Makes UUIDs of channels and ids of members.
+    /// Makes UUIDs of channels, ids of members, and salts.
     pub random: Arc<dyn Random>,
     /// Number of processors for blocking work.
     pub processors: usize,

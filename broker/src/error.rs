@@ -7,7 +7,10 @@
 //! [`BrokerError::reply`] sums up each error for programs.
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::ReadError;
+use tidelog_node::keys::KeysError;
+use tidelog_state::keys::KeyRefusal;
 use tidelog_state::mirrors::MirrorRefusal;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::TransactionRefusal;
@@ -15,6 +18,7 @@ use tidelog_wire::access::{Operation, Principal, ResourceKind};
 use tidelog_wire::ids::{
     CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
 };
+use tidelog_wire::keys::KeyId;
 use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 
 /// Pauses that clients are asked to make, in milliseconds.
@@ -90,7 +94,10 @@ pub enum BrokerError {
         "E2180 an earlier request of this principal to this channel had the same idempotency key, but other records; this \
          request appended nothing: use a new key for new records"
     )]
-    KeyReused,
+    KeyReused {
+        /// The hash that the log has for the earlier request.
+        content: u64,
+    },
     #[error(
         "E2181 log {log}: this principal has {kept} idempotency keys, its share in this raft group; nothing was appended: \
          retry when older keys have expired, and send more records in each request"
@@ -267,6 +274,16 @@ pub enum BrokerError {
         "E2120 log {log}: the read failed: {reason}; read from another replica, and check this node's disk"
     )]
     ReadFailed { log: LogId, reason: String },
+    #[error(
+        "E2601 log {log}: a batch is encrypted with key {key}, which this node does not have; nothing was read, and nothing is \
+         damaged: see `tidelog keys status`, and give the node the master key or the key file"
+    )]
+    UnknownKey { log: LogId, key: KeyId },
+    #[error(
+        "E2602 log {log}: the batch at offset {offset} has a correct checksum, but key {key} does not authenticate it; nothing \
+         was read or changed: compare the replicas with `tidelog cluster compare`, and find out who can write to their files"
+    )]
+    WrongTag { log: LogId, offset: Offset, key: KeyId },
     /// The archive lacks the records. All replicas share it, so no other one has them. `reason` has its own code.
     #[error("{reason}")]
     NotArchived { reason: String },
@@ -330,7 +347,7 @@ impl BrokerError {
             Self::Transaction(_) | Self::NotAborted { .. } | Self::HasCoordinator { .. } => {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
-            Self::KeyReused => (ErrorCode::KeyReused, Retry::Never),
+            Self::KeyReused { .. } => (ErrorCode::KeyReused, Retry::Never),
             // Only an operator ends this state. The request itself is valid, so HTTP clients get 503 and keep their records.
             Self::Mirrored { .. } | Self::ReadOnly { .. } => (ErrorCode::NotReady, Retry::Never),
             Self::TooManyKeys { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: KEYS_FULL_MS }),
@@ -360,7 +377,11 @@ impl BrokerError {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
             Self::Denied { .. } | Self::Revoked { .. } => (ErrorCode::Unauthorized, Retry::Never),
-            Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
+            // Never `DamagedRange`, which readers may skip.
+            Self::UnknownKey { .. }
+            | Self::WrongTag { .. }
+            | Self::ReadFailed { .. }
+            | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
             Self::NoAnswer { .. } | Self::PartlyReset { .. } | Self::PartlyAppended { .. } => {
                 (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted)
             }
@@ -384,7 +405,7 @@ impl BrokerError {
         let Outcome::Refused(refusal) = outcome else { return Self::unexpected(outcome) };
         match refusal {
             Refusal::TooManyProducers { active, .. } => Self::TooManyProducers { log, active: *active },
-            Refusal::KeyReused => Self::KeyReused,
+            Refusal::KeyReused { content } => Self::KeyReused { content: *content },
             Refusal::TooManyKeys { kept } => Self::TooManyKeys { log, kept: *kept },
             Refusal::OtherPartitions { .. } => Self::UnknownLog { log, reason: refusal.to_string() },
             Refusal::LogUnknown { .. } | Refusal::OwnerMissing { .. } => {
@@ -423,6 +444,10 @@ impl BrokerError {
                 let said = format!("{}: {said}", path.display());
                 Self::UnreadableRange { log, start: range.start, end: range.end, said }
             }
+            ReadError::Key { source: KeyError::UnknownKey { key }, .. } => Self::UnknownKey { log, key },
+            ReadError::Key { source: KeyError::Forged { key }, offset, .. } => {
+                Self::WrongTag { log, offset, key }
+            }
             ReadError::Reopened { .. } => {
                 not_ready!("log {log}, which was just opened again,")
             }
@@ -454,6 +479,12 @@ impl From<&Refusal> for BrokerError {
         if let Refusal::LogMoved { group, .. } = *refusal {
             return ProposeError::NoLeader { group }.into();
         }
+        if let Refusal::StaleKey { log } = refusal {
+            return not_ready!("the new key of log {log}");
+        }
+        if matches!(refusal, Refusal::Keys { reason: KeyRefusal::PlainPassword }) {
+            return not_ready!("the key for passwords");
+        }
         if let Refusal::Mirror { reason } = refusal {
             return MirrorRefusal::clone(reason).into();
         }
@@ -461,6 +492,24 @@ impl From<&Refusal> for BrokerError {
             return Self::Transaction(*refusal);
         }
         Self::InvalidRequest { reason: refusal.to_string() }
+    }
+}
+
+impl From<KeysError> for BrokerError {
+    fn from(error: KeysError) -> Self {
+        let (code, retry) = match &error {
+            KeysError::NotReady { generation } => return not_ready!("the key of generation {generation}"),
+            KeysError::Propose(error) => return (*error).into(),
+            // An operator must learn at once which node is missing.
+            KeysError::NoAnswer { .. } | KeysError::Unfinished { .. } => (ErrorCode::NotReady, Retry::Never),
+            KeysError::Key(_)
+            | KeysError::Refused(Refusal::Keys { .. })
+            | KeysError::NoMasterKey
+            | KeysError::NodeLacksKey { .. }
+            | KeysError::NodeNeedsKey { .. } => (ErrorCode::InvalidRequest, Retry::Never),
+            KeysError::Refused(refusal) => return refusal.into(),
+        };
+        Self::Forwarded(ErrorReply { code, message: error.to_string(), retry })
     }
 }
 

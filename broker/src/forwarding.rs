@@ -5,6 +5,7 @@
 //!    none, the next connected member gets it, because that one may have a replica.
 //! 3. The receiver answers with the permissions of the client. It trusts the sender about who that is, as it
 //!    trusts every member with the raft log. It checks the client's certificate against its own revocations.
+//!    Roles and address go along once all nodes can read them. A receiver whose rules need them asks for a retry without them.
 //!
 //! A request is sent again only if the error says that nothing was done. So no change happens twice.
 //!
@@ -19,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::transport::TransportError;
+use tidelog_wire::access::Attributes;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
     Answer, Cluster, ErrorCode, ErrorReply, Forwarded, PendingAnswer, QueueRequest, Request, Retry,
@@ -153,6 +155,14 @@ impl Forwarder<'_> {
         self.send(node, request, payload).await
     }
 
+    fn attributes(self) -> Option<Attributes> {
+        let are_sent = self.context.principal.is_some() && self.context.handle()?.catalogue().knows_denials();
+        are_sent.then(|| Attributes {
+            roles: self.context.roles(),
+            address: self.context.address.map(|address| address.ip()),
+        })
+    }
+
     /// Lets `node` answer, without waiting for a turn.
     pub(crate) async fn send(
         self,
@@ -178,6 +188,7 @@ impl Forwarder<'_> {
             certificate: self.context.certificate,
             request,
             payload: payload.to_vec(),
+            attributes: self.attributes(),
         };
         let invalid = |reason: String| BrokerError::InvalidRequest { reason }.reply();
         let bytes = forwarded.encode().map_err(|error| invalid(error.to_string()))?;

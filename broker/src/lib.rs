@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `requests` | passes each request of the native protocol to its feature |
 //! | `monitoring` | the health verdict, usage, events, the page for Prometheus |
+//! | `keys` | enables encryption at rest; rotates, shows and retires its master keys |
 //! | `mirrors` | passes requests to the service that copies other clusters |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
 //! | `queues` | work queues and share groups: locks, retries, dead letters, delays |
@@ -56,6 +57,7 @@ mod error;
 mod fairness;
 mod forwarding;
 mod groups;
+mod keys;
 mod limits;
 mod mirrors;
 mod monitoring;
@@ -71,24 +73,26 @@ mod tests;
 mod transactions;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
 
 pub use tidelog_consensus::core::ProposeError;
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
+use tidelog_engine::encryption::MasterKeys;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::NodeHandle;
 pub use tidelog_state::channels::settings::{Setting, ValueType, with_unit, without_unit};
 pub use tidelog_state::channels::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_state::queues::UNFINISHED_MAX;
 pub use tidelog_state::transactions::TransactionRefusal;
-pub use tidelog_wire::access::Principal;
+pub use tidelog_wire::access::{Principal, Roles};
 use tidelog_wire::ids::{CertificateId, NodeId};
 
 pub use access::Access;
 pub use access::authentication::{Hashing, LoginKeys, Users};
 pub use access::quotas::{Admitted, Meter};
+pub use access::tokens::{StaleKeys, Tokens};
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use channels::{Channels, epoch_base_at};
@@ -148,6 +152,7 @@ struct Features {
     groups: Arc<groups::Shared>,
     queues: Arc<queues::Shared>,
     mirrors: Arc<mirrors::Shared>,
+    keys: keys::Shared,
     monitoring: Arc<monitoring::Shared>,
 }
 
@@ -179,6 +184,7 @@ impl Features {
             members,
         });
         let mirrors = Arc::new(mirrors::Shared::default());
+        let keys = keys::Shared::new(&forwarding, &records);
         let monitoring = Arc::new(monitoring::Shared {
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),
@@ -190,7 +196,19 @@ impl Features {
             health: monitoring::Monitor::new(own.effects()),
             usage: monitoring::Usage::new(own.effects()),
         });
-        Self { own, forwarding, access, channels, transactions, records, groups, queues, mirrors, monitoring }
+        Self {
+            own,
+            forwarding,
+            access,
+            channels,
+            transactions,
+            records,
+            groups,
+            queues,
+            mirrors,
+            keys,
+            monitoring,
+        }
     }
 }
 
@@ -245,6 +263,13 @@ impl Broker {
         self.features.mirrors.attach(service);
     }
 
+    /// Gives the running node the master keys that were `loaded` again, and returns whether it has taken them. After an
+    /// error, or if a needed key is missing, it keeps its keys, and the verdict shows the reason.
+    #[must_use]
+    pub fn reload_master_keys(&self, loaded: Result<MasterKeys, String>) -> bool {
+        self.features.keys.serve(&self.features.own).reload(loaded)
+    }
+
     /// Returns the broker for one connection. It shares everything with this one, and allows each call
     /// only if `principal` has the permission.
     #[must_use]
@@ -252,7 +277,7 @@ impl Broker {
         self.serve_from(principal, None)
     }
 
-    /// As [`Broker::serve_as`]. The log names `address` if a request is refused. Its port is 0 if that is unknown.
+    /// As [`Broker::serve_as`]. Rules with a range hold only with an `address`, so front-ends pass it. Its port is 0 if that is unknown.
     #[must_use]
     pub fn serve_from(&self, principal: Principal, address: Option<SocketAddr>) -> Arc<Self> {
         Arc::new(self.serving(self.for_caller(Some(principal), address, None)))
@@ -261,7 +286,22 @@ impl Broker {
     /// Returns a broker for the same client, which refuses every call once `certificate` is revoked.
     #[must_use]
     pub fn with_certificate(&self, certificate: Option<CertificateId>) -> Arc<Self> {
-        Arc::new(self.serving(self.for_caller(self.principal.clone(), self.address, certificate)))
+        self.same_client(self.address, certificate)
+    }
+
+    /// Returns a broker for the same client at `address`. A session of HTTP may come from any.
+    #[must_use]
+    pub fn at(self: &Arc<Self>, address: IpAddr) -> Arc<Self> {
+        if self.address.is_some_and(|known| known.ip() == address) {
+            return Arc::clone(self);
+        }
+        self.same_client(Some((address, 0).into()), self.certificate)
+    }
+
+    fn same_client(&self, address: Option<SocketAddr>, certificate: Option<CertificateId>) -> Arc<Self> {
+        let context = self.for_caller(self.principal.clone(), address, certificate);
+        context.set_roles(self.roles());
+        Arc::new(self.serving(context))
     }
 
     fn serving(&self, context: Arc<Context>) -> Self {

@@ -7,6 +7,8 @@
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `channel_appends`, `relay` | records for a whole channel, through any node, with idempotency keys |
 //! | `copies` | what a mirror has fetched |
+//! | `encryption`, `decryption` | between the batches of clients and the stored ones |
+//! | `copy_keys` | restores and imports in a cluster that encrypts |
 //! | `budget` | a principal's share of the waiting appends |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
@@ -30,6 +32,9 @@ pub(crate) mod channel_appends;
 mod checks;
 pub(crate) mod committed;
 mod copies;
+mod copy_keys;
+mod decryption;
+mod encryption;
 pub(crate) mod fetch;
 mod history;
 pub(crate) mod offsets;
@@ -73,6 +78,7 @@ pub(crate) struct Shared {
     traffic: traffic::Meters,
     relaying: relay::Turns,
     searches: committed::Searches,
+    wrong_tags: decryption::WrongTags,
     unreserved_reads: FairSemaphore,
     time_lookups: FairSemaphore,
     search_steps: FairSemaphore,
@@ -103,6 +109,7 @@ impl Shared {
             relaying: relay::Turns::default(),
             traffic: traffic::Meters::new(context.effects().now()),
             searches: committed::Searches::default(),
+            wrong_tags: decryption::WrongTags::default(),
             unreserved_reads: FairSemaphore::new(fetch::UNRESERVED_READS_MAX),
             time_lookups: FairSemaphore::new(memory.time_lookups()),
             search_steps: FairSemaphore::new(memory.search_steps()),

@@ -15,8 +15,8 @@ use futures_util::future::BoxFuture;
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, MetadataInfo, MirrorRequest,
-    NewChannel, PendingAnswer, Request, RequestError, SettingInfo,
+    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, KeyRequest, MetadataInfo,
+    MirrorRequest, NewChannel, PendingAnswer, Request, RequestError, SettingInfo,
 };
 
 use crate::error::invalid_request;
@@ -132,9 +132,19 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
                 return coordinator.answer(&bytes).await;
             }
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
-            let Forwarded { principal, certificate, request, payload } = forwarded;
+            let Forwarded { principal, certificate, request, payload, attributes } = forwarded;
             let (node, what, is_unlimited) = (own.node(), request.name(), carries_records(&request));
-            let broker = own.serving(own.for_caller(principal, None, certificate));
+            let address = attributes.as_ref().and_then(|known| Some((known.address?, 0).into()));
+            let broker = own.serving(own.for_caller(principal, address, certificate));
+            if let Some(attributes) = attributes {
+                broker.set_roles(attributes.roles);
+            } else if broker.limited_client().is_some()
+                && own
+                    .handle()
+                    .is_some_and(|handle| handle.catalogue().acls().keys().any(|key| key.needs_attributes()))
+            {
+                return Bytes::new();
+            }
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
             let encoded = Forwarded::encode_answer(&answer)
                 .ok()
@@ -152,6 +162,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
     match request {
         Request::Metadata { channels } => metadata(broker, channels.as_deref()).await.map(Answer::Metadata),
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
+        Request::CopyKeys(request) => Box::pin(records.answer_copy_keys(request)).await,
         Request::Archive => records.archive().await.map(Answer::Archive),
         Request::Backup(step) => records.back_up(step, None).await.map(Answer::Backup),
         Request::ExpiringBackup { step, keep_ms } => {
@@ -173,9 +184,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::OffsetAt { log, at, any_replica } => {
             records.offset_at(log, at, any_replica).await.map(|offset| Answer::Offset { offset })
         }
-        Request::ChainAt { log, offset } => {
-            records.chain_at(log, offset).await.map(|chain| Answer::Chain { chain })
-        }
+        Request::ChainAt { log, offset } => Ok(Answer::Chain { chain: records.chain_at(log, offset).await? }),
         Request::Verify { log, from } => records.verify(log, from).await.map(Answer::Verified),
         Request::SetCursor { log, name, offset } => channels.set_cursor(log, name, offset).await.map(done),
         Request::Cursors { log, name } => channels.cursors(log, name.as_deref()).await.map(Answer::Cursors),
@@ -206,6 +215,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Transactions(request) => broker.transactions().answer(request).await,
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
         Request::Mirror(request) => mirror(broker, *request).await,
+        Request::Keys(request) => keys(broker, request).await,
         Request::Append(_) => Err(invalid_request!("only nodes send Append")),
         Request::Produce { .. }
         | Request::Copy { .. }
@@ -229,6 +239,10 @@ async fn metadata(broker: &Broker, wanted: Option<&[String]>) -> Result<Metadata
 
 async fn mirror(broker: &Broker, request: MirrorRequest) -> Result<Answer, BrokerError> {
     Ok(Answer::Mirror(Box::new(broker.features.mirrors.answer(&broker.context, request).await?)))
+}
+
+async fn keys(broker: &Broker, request: KeyRequest) -> Result<Answer, BrokerError> {
+    Box::pin(broker.features.keys.serve(&broker.context).answer(request)).await.map(Answer::Keys)
 }
 
 async fn cluster_name(broker: &Broker, new: Option<String>) -> Result<Option<String>, BrokerError> {

@@ -146,11 +146,11 @@ impl TestNode {
 /// A rule, from its texts.
 #[must_use]
 pub fn acl(principal: &str, operations: &str, resource: &str) -> Acl {
-    Acl {
-        principal: principal.parse().unwrap(),
-        resource: resource.parse().unwrap(),
-        operations: Operation::parse_list(operations).unwrap(),
-    }
+    Acl::allow(
+        principal.parse().unwrap(),
+        resource.parse().unwrap(),
+        Operation::parse_list(operations).unwrap(),
+    )
 }
 
 /// Changes users or rules. A new cluster adopts the apply version that it needs within moments.
@@ -221,6 +221,7 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
         connector: None,
         metrics: Arc::new(NodeMetrics::default()),
         archive: None,
+        encryption: tidelog_node::keys::Encryption::default(),
         fatal: Fatal::new(|message| panic!("fatal: {message}")),
     }
 }

@@ -315,11 +315,11 @@ impl Client {
         ask!(self, Target::Any, Request::Access(AccessRequest::Acls), Answer::Acls(acls) => acls)
     }
 
-    /// Allows a principal more operations on a resource.
+    /// Adds operations to a rule, which allows or denies them.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn allow(&self, acl: Acl) -> Result<(), ClientError> {
+    pub async fn add_rule(&self, acl: Acl) -> Result<(), ClientError> {
         self.change_access(AccessRequest::Allow(acl)).await
     }
 

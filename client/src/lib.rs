@@ -62,6 +62,7 @@ mod requests;
 mod search;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod transactions;
 mod worker;
 

@@ -10,7 +10,7 @@
 //! each branch, and removes it.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker, and the fourth in transactions and work queues. Backups and mirrors follow.
+//! reading. The third part is in the broker, and the fourth in transactions and work queues. Backups, mirrors and encryption follow.
 //! `docs/testing/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
@@ -321,6 +321,21 @@ defects! {
     MirrorNoDeadline,
     /// A mirror commits the offsets of groups before it has copied the records.
     MirrorEarlyOffsets,
+
+    /// A leader appends a plain batch although its channel must encrypt.
+    PlainAfterEnable,
+    /// A leader uses a channel key before its key file is durable.
+    KeyUsedBeforeSync,
+    /// A rotation drops an older key of a channel.
+    RotationDropsKey,
+    /// Compaction encrypts the rest of a batch with the salt of the whole batch.
+    CompactionKeepsSalt,
+    /// Compaction does not encrypt a batch that it has changed.
+    CompactionWritesPlain,
+    /// A log recognizes the retry of a batch by a checksum of its ciphertext.
+    RetryHashesCiphertext,
+    /// The archive gets a segment before the key file that it needs.
+    SegmentBeforeKey,
 }
 
 thread_local! {

@@ -28,6 +28,7 @@ mod batch_log;
 pub(crate) mod engine;
 mod error;
 mod group_commit;
+pub(crate) mod key_copies;
 pub(crate) mod removal;
 mod starts;
 

@@ -26,7 +26,7 @@
 //!
 //! # Cargo features
 //! `gzip`, `snappy`, `lz4` and `zstd` compile the codecs for [`Log::with_codec`]. `stream` adds
-//! `Records::into_stream` for async programs. None is on by default.
+//! `Records::into_stream` for async programs. `encryption` adds `Log::open_encrypted`. None is on by default.
 //!
 //! # What the engine never does
 //! It knows no network and no raft library, and it never aborts the process: after an error or a bug
@@ -42,6 +42,7 @@ mod data_directory;
 pub mod defects;
 pub mod directory;
 pub mod embedded;
+pub mod encryption;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

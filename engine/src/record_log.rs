@@ -4,7 +4,10 @@
 //! from each group of records, takes the time from the operating system, removes old records, lets
 //! readers wait, and writes the end mark when it is dropped.
 
+#[cfg(feature = "encryption")]
+mod encrypted;
 pub(crate) mod error;
+mod keys;
 mod readers;
 pub(crate) mod reading;
 pub(crate) mod retention;
@@ -22,11 +25,13 @@ use crate::clock::{Clock as _, SystemClock};
 use crate::data_directory::{NewIdentity, Options};
 use crate::directory::error::OpenError;
 use crate::embedded::{BatchLog, Engine};
+use crate::encryption::NoKeys;
 use crate::locks::Arc;
 use crate::log::OldSegments;
 use crate::report::RecoveryReport;
 use crate::storage::os::OsStorage;
 use error::Error;
+use keys::LogKeys;
 use readers::Readers;
 use reading::Records;
 use retention::{Cleaner, Retention};
@@ -80,41 +85,34 @@ impl Log {
     /// meanwhile, and this one cannot open it twice.
     ///
     /// # Errors
-    /// [`Error::Open`], [`Error::Refused`]: the log is not open, and no record was changed.
+    /// - [`Error::Open`], [`Error::Refused`]: the log is not open, and no record was changed.
+    /// - [`Error::Key`]: the log is encrypted. No file was changed.
     pub fn open(dir: impl AsRef<Path>, retention: Retention) -> Result<Self, Error> {
         let dir = dir.as_ref();
-        // The program may change its working directory later.
-        let dir = std::path::absolute(dir).map_err(|source| OpenError::Io {
-            path: dir.to_path_buf(),
-            action: "find the directory",
-            source,
-        })?;
-        let clock = SystemClock::default();
-        let options = Options {
-            clock: Some(Arc::new(clock)),
-            reserve_bytes: retention.reserve_bytes(),
-            quarantine: retention.quarantine(),
-            ..Options::new(clock.wall())
-        };
-        let engine = Engine::open_or_format(Arc::new(OsStorage), &dir, NewIdentity::random(), options)?;
-        Self::open_in(&engine, ONLY_LOG, retention)
+        keys::check_plain(&OsStorage, dir, ONLY_LOG)?;
+        Self::open_in(&open_engine(dir, retention)?, ONLY_LOG, retention)
     }
 
     /// Opens one of several logs of an engine, or creates it. Records get the time of
     /// [`Options::clock`], which [`Retention::Age`] needs too.
     ///
     /// # Errors
-    /// [`Error::Refused`]: the log is not open, and no record was changed.
+    /// As [`Log::open`].
     pub fn open_in(engine: &Arc<Engine>, id: LogId, retention: Retention) -> Result<Self, Error> {
+        keys::check_plain(engine.storage().as_ref(), engine.dir(), id)?;
         let (log, _) = engine.open_log(id, retention.config())?;
-        let readers = Arc::new(Readers::new(&log));
-        let (cleaner, recovery) = (Cleaner::new(retention), engine.report());
+        Ok(Self::new(log, id, retention, Box::new(NoKeys)))
+    }
+
+    fn new(log: BatchLog, id: LogId, retention: Retention, keys: Box<dyn LogKeys>) -> Self {
+        let readers = Arc::new(Readers::new(&log, keys));
+        let (cleaner, recovery) = (Cleaner::new(retention), log.engine().report());
         let log = Self { log, cleaner, recovery, readers, codec: Codec::None };
         // The records can be read nevertheless, and the next append tries again.
         if let Err(error) = log.cleaner.enforce(&log.log, log.now()) {
             tracing::warn!(log = %id, %error, "cannot remove old records yet");
         }
-        Ok(log)
+        log
     }
 
     /// Compresses the groups that are appended from now on. Each codec is a cargo feature; appends
@@ -133,7 +131,7 @@ impl Log {
     /// records. An empty group appends nothing and returns [`Log::end`].
     ///
     /// # Errors
-    /// - [`Error::GroupTooLarge`], [`Error::Encode`], [`Error::Refused`]: nothing was appended.
+    /// - [`Error::GroupTooLarge`], [`Error::Encode`], [`Error::Key`], [`Error::Refused`]: nothing was appended.
     /// - [`Error::InDoubt`]: the group may or may not be in the log.
     pub fn append<R: AsRef<[u8]>>(&self, group: impl IntoIterator<Item = R>) -> Result<u64, Error> {
         let mut batch = self.new_group();
@@ -163,7 +161,7 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.end());
         }
-        let batch = batch.build(None)?;
+        let batch = self.readers.keys.stored(batch.build(None)?)?;
         // The caller's iterator may have taken long, so the group is younger than its records.
         let now = self.now();
         self.cleaner.enforce(&self.log, now)?;
@@ -240,7 +238,7 @@ impl Log {
         self.log.engine()
     }
 
-    /// The same log, for batches of your own.
+    /// The same log, for batches of your own. It neither encrypts nor decrypts them.
     #[must_use]
     pub fn batches(&self) -> &BatchLog {
         &self.log
@@ -274,6 +272,23 @@ impl Drop for Log {
             tracing::warn!(%error, "dropped a log without an end mark; its records are on the disk");
         }
     }
+}
+
+fn open_engine(dir: &Path, retention: Retention) -> Result<Arc<Engine>, OpenError> {
+    // The program may change its working directory later.
+    let dir = std::path::absolute(dir).map_err(|source| OpenError::Io {
+        path: dir.to_path_buf(),
+        action: "find the directory",
+        source,
+    })?;
+    let clock = SystemClock::default();
+    let options = Options {
+        clock: Some(Arc::new(clock)),
+        reserve_bytes: retention.reserve_bytes(),
+        quarantine: retention.quarantine(),
+        ..Options::new(clock.wall())
+    };
+    Engine::open_or_format(Arc::new(OsStorage), &dir, NewIdentity::random(), options)
 }
 
 /// The records of one append.

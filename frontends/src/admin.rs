@@ -63,6 +63,8 @@ pub(crate) struct AdminSettings {
     pub(crate) has_anonymous_clients: bool,
     /// The store with the backups.
     pub(crate) archive_url: Option<String>,
+    /// The console's client at the OIDC provider.
+    pub(crate) sign_on: Option<Arc<tidelog_oidc::Console>>,
 }
 
 /// What a listener serves.
@@ -97,6 +99,7 @@ pub(crate) struct AdminState {
     tls: Option<HostCredentials>,
     without_login: WithoutLogin,
     logins: Arc<Logins>,
+    sign_on: Option<Arc<tidelog_oidc::Console>>,
     /// Name of the session's cookie.
     cookie: Arc<str>,
     store: Option<Arc<BackupStore>>,
@@ -135,7 +138,7 @@ impl AdminFrontEnd {
     fn serve(
         broker: Arc<Broker>,
         Bound { listener, address }: Bound,
-        AdminSettings { hosts, tls, has_anonymous_clients, archive_url }: AdminSettings,
+        AdminSettings { hosts, tls, has_anonymous_clients, archive_url, sign_on }: AdminSettings,
         purpose: Purpose,
         routes: Router<AdminState>,
     ) -> io::Result<Self> {
@@ -157,6 +160,7 @@ impl AdminFrontEnd {
             tls: tls.clone(),
             without_login,
             logins: Logins::new(Arc::clone(&broker))?,
+            sign_on,
             cookie: format!("{prefix}tidelog-{}-{}", broker.node(), address.port()).into(),
             store: archive_url.map(|url| Arc::new(BackupStore::new(url))),
             places: Places::new(&broker),

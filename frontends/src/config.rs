@@ -10,7 +10,7 @@
 //! The code is pure: environment and file come in as arguments of [`load`], so tests cover every
 //! case.
 //!
-//! `kafka` has the rules for the listeners of Kafka clients.
+//! `kafka` has the rules for the listeners of Kafka clients, and `oidc` those for single sign-on.
 //!
 //! Not here: the effect of the settings (see [`crate::server`]), and whether files and addresses
 //! exist.
@@ -19,6 +19,7 @@ mod check;
 mod error;
 mod kafka;
 mod keys;
+mod oidc;
 mod reference;
 mod rules;
 mod sources;

@@ -13,7 +13,7 @@
 //! | `connection` | order of answers, slow and hostile clients |
 //! | `frames`, `read_buffer`, `socket` | reads requests, and writes answers; notices a reset |
 //! | `seldom` | waits for the rare events of a connection |
-//! | `login` | users and their passwords |
+//! | `login` | passwords and tokens |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
 //! | `sessions`, `share_sessions` | fetch sessions; those of share consumers |

@@ -107,6 +107,7 @@ mod native;
 mod refusal;
 mod server;
 mod thread_shares;
+mod tokens;
 
 use std::io;
 use std::path::Path;

@@ -75,6 +75,8 @@ const CLOSE_NOT_GREETED: VarInt = VarInt::from_u32(3);
 const CLOSE_STALLED: VarInt = VarInt::from_u32(4);
 /// The client's certificate is revoked, or its authority is no longer trusted.
 const CLOSE_CERTIFICATE: VarInt = VarInt::from_u32(CLOSE_CODE_CERTIFICATE);
+/// The client has another IP address now, for which other rules may hold. It should connect again.
+const CLOSE_MOVED: VarInt = VarInt::from_u32(6);
 
 /// Limits for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,6 +18,8 @@ pub(crate) fn advice(arguments: &[String], config: Option<PathBuf>, data_dir: Op
         match flag {
             "--config" => config = value(),
             "--data-dir" => named_dir = value(),
+            // It may have any secret, and the doctor does not run it.
+            "--encryption-key-command" => others.extend(value().map(|_| format!("{flag}=…"))),
             "--check-config" => {}
             _ => others.push(without_secret(argument)),
         }

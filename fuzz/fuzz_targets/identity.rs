@@ -12,7 +12,7 @@ fuzz_target!(|input: &[u8]| {
     }
     for bytes in [input, &fixed] {
         if let Ok(identity) = Identity::decode(bytes) {
-            assert_eq!(identity.encode().as_slice(), bytes, "the encoding is unique");
+            assert_eq!(identity.encode()[14..], bytes[14..], "each format has one encoding");
         }
     }
 });

@@ -43,6 +43,8 @@ pub enum Fault {
     Malformed { address: String, found: String },
     #[error("the login at {address} failed: the broker sent no {expected}")]
     Unproven { address: String, expected: String },
+    #[error("the login with a token failed at {address}: {cause}")]
+    Token { address: String, cause: String },
     #[error("{address} supports {} in none of the versions {first} to {last}", api.name())]
     Version { address: String, api: ApiKey, first: i16, last: i16 },
     #[error("{address} answered {} with {code}{message}", api.name())]

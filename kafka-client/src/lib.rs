@@ -12,6 +12,7 @@
 
 mod connection;
 mod login;
+mod oauth;
 mod properties;
 mod security;
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! The client's side of a login by SASL: PLAIN (RFC 4616) and SCRAM (RFC 5802).
+//! The client's side of a login by SASL: PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
 //!
 //! 1. `SaslHandshake` chooses the mechanism.
-//! 2. `SaslAuthenticate` carries its messages: one of PLAIN, or two of SCRAM.
+//! 2. `SaslAuthenticate` carries its messages: two of SCRAM, or else one.
 //!
 //! With SCRAM, the broker must prove that it knows the keys of the password. It cannot ask for so few
 //! iterations that guesses are cheap, or for so many that the client hangs.
@@ -19,7 +19,9 @@ use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::kafka::{ApiKey, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret};
 
 use super::connection::{Connection, Fault};
+use super::oauth::OauthClient;
 
+pub(crate) const BEARER: &str = "OAUTHBEARER";
 /// The lower limit is that of RFC 7677.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1_000_000;
 
@@ -42,24 +44,44 @@ impl Mechanism {
     }
 }
 
-/// It has a password, so it has no debug output.
-pub(crate) struct Login {
+pub(crate) enum Login {
+    Password(Arc<Password>),
+    Token(Box<OauthClient>),
+}
+
+impl Login {
+    /// Logs in on a connection without a request in flight.
+    pub(crate) async fn run(&self, connection: &mut Connection) -> Result<(), Fault> {
+        let client = match self {
+            Self::Password(password) => return Arc::clone(password).run(connection).await,
+            Self::Token(client) => client,
+        };
+        let message = client.message().await?;
+        choose(connection, BEARER).await?;
+        let refusal = match authenticate(connection, message).await {
+            Ok(answer) if answer.is_empty() => return Ok(()),
+            // Kafka refuses with a JSON text, and without an error code.
+            Ok(answer) => {
+                Fault::Token { address: connection.address().to_owned(), cause: crate::printable(&answer) }
+            }
+            Err(refusal @ Fault::Refused { .. }) => refusal,
+            Err(fault) => return Err(fault),
+        };
+        client.forget();
+        Err(refusal)
+    }
+}
+
+/// It has no debug output.
+pub(crate) struct Password {
     pub(crate) mechanism: Mechanism,
     pub(crate) user: String,
     pub(crate) password: String,
 }
 
-impl Login {
-    /// Logs in on a connection without a request in flight.
-    pub(crate) async fn run(self: Arc<Self>, connection: &mut Connection) -> Result<(), Fault> {
-        let request = SaslHandshakeRequest { mechanism: self.mechanism.name().to_owned() };
-        let Response::SaslHandshake(chosen) =
-            connection.before_login(&Request::SaslHandshake(request)).await?
-        else {
-            unreachable!("the decoder gets the API of the request");
-        };
-        let offered = format!("it offers the mechanisms [{}]", chosen.mechanisms.join(", "));
-        connection.check(ApiKey::SaslHandshake, chosen.error_code, Some(&offered))?;
+impl Password {
+    async fn run(self: Arc<Self>, connection: &mut Connection) -> Result<(), Fault> {
+        choose(connection, self.mechanism.name()).await?;
         let Mechanism::Scram(hash) = self.mechanism else {
             authenticate(connection, format!("\0{}\0{}", self.user, self.password)).await?;
             return Ok(());
@@ -107,6 +129,15 @@ impl Login {
     }
 }
 
+async fn choose(connection: &mut Connection, mechanism: &str) -> Result<(), Fault> {
+    let request = Request::SaslHandshake(SaslHandshakeRequest { mechanism: mechanism.to_owned() });
+    let Response::SaslHandshake(chosen) = connection.before_login(&request).await? else {
+        unreachable!("the decoder gets the API of the request");
+    };
+    let offered = format!("it offers the mechanisms [{}]", chosen.mechanisms.join(", "));
+    connection.check(ApiKey::SaslHandshake, chosen.error_code, Some(&offered))
+}
+
 /// Sends a message of the mechanism, and returns that of the broker.
 async fn authenticate(connection: &mut Connection, message: String) -> Result<String, Fault> {
     let request = SaslAuthenticateRequest { auth_bytes: Secret(Bytes::from(message)) };
@@ -128,7 +159,7 @@ mod tests {
     #[test]
     fn scram_has_the_messages_of_the_standard_and_refuses_a_weak_or_foreign_challenge() {
         let (hash, nonce) = (ScramHash::Sha256, "rOprNGfwEbeRWgbNEkqO");
-        let login = |user: &str| Login {
+        let login = |user: &str| Password {
             mechanism: Mechanism::Scram(hash),
             user: user.to_owned(),
             password: "pencil".to_owned(),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use regex_lite::Regex;
 
 /// Keys of librdkafka whose values may have any character.
-const LITERAL: [&str; 2] = ["sasl.username", "sasl.password"];
+const LITERAL: [&str; 3] = ["sasl.username", "sasl.password", "sasl.oauthbearer.client.secret"];
 
 /// The keys that nobody has taken yet. It has passwords, so it has no debug output.
 pub struct Properties {
@@ -66,11 +66,20 @@ impl Properties {
 
 /// The value of an option in `sasl.jaas.config`, which is `MODULE required NAME="VALUE" …;`.
 pub(crate) fn jaas_option(config: &str, name: &str) -> Option<String> {
-    let option = Regex::new(r#"(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;]+))"#).ok()?;
-    let found =
-        option.captures_iter(config).find(|found| found.get(1).is_some_and(|key| key.as_str() == name))?;
-    let value = found.get(2).or(found.get(3)).or(found.get(4))?;
-    Some(unescape(value.as_str()))
+    jaas_options(config).into_iter().find(|(found, _)| found == name).map(|(_, value)| value)
+}
+
+/// All of them, with their names.
+pub(crate) fn jaas_options(config: &str) -> Vec<(String, String)> {
+    let Ok(option) = Regex::new(r#"(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;]+))"#)
+    else {
+        return Vec::new();
+    };
+    let options = option.captures_iter(config).filter_map(|found| {
+        let value = found.get(2).or(found.get(3)).or(found.get(4))?;
+        Some((found.get(1)?.as_str().to_owned(), unescape(value.as_str())))
+    });
+    options.collect()
 }
 
 /// Restores the line breaks of a PEM text, which a continued line has lost.

@@ -14,7 +14,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-use super::login::{Login, Mechanism};
+use super::login::{BEARER, Login, Mechanism, Password};
+use super::oauth::OauthClient;
 use super::properties::{Properties, jaas_option, pem_lines};
 
 /// The default is plaintext without a login.
@@ -53,18 +54,26 @@ impl Security {
 fn login(properties: &mut Properties) -> Result<Login, String> {
     let name = properties.take("sasl.mechanism").or(properties.take("sasl.mechanisms"));
     let name = name.unwrap_or_else(|| "GSSAPI, the default".to_owned());
+    let jaas = properties.take("sasl.jaas.config").unwrap_or_default();
+    if name.eq_ignore_ascii_case(BEARER) {
+        let authorities = Pem::of(properties, ["https.ca.location", "https.ca.pem"])?;
+        let authorities = authorities.map(|pem| pem.certificates()).transpose()?;
+        return Ok(Login::Token(Box::new(OauthClient::of(properties, &jaas, authorities)?)));
+    }
     let Some(mechanism) = Mechanism::ALL.into_iter().find(|one| one.name().eq_ignore_ascii_case(&name))
     else {
-        return Err(format!("`sasl.mechanism` is {name}: use PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"));
+        return Err(format!(
+            "`sasl.mechanism` is {name}: use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER"
+        ));
     };
-    let jaas = properties.take("sasl.jaas.config").unwrap_or_default();
     let mut credential = |name: &str| {
         let value = properties.take(&format!("sasl.{name}")).or_else(|| jaas_option(&jaas, name));
         value.ok_or_else(|| {
             format!("the login has no {name}: add `sasl.{name}`, or `sasl.jaas.config` with it")
         })
     };
-    Ok(Login { mechanism, user: credential("username")?, password: credential("password")? })
+    let (user, password) = (credential("username")?, credential("password")?);
+    Ok(Login::Password(Arc::new(Password { mechanism, user, password })))
 }
 
 fn tls(properties: &mut Properties) -> Result<Arc<ClientConfig>, String> {
@@ -125,12 +134,13 @@ struct Pem {
 
 impl Pem {
     /// The first key names a file. The values of the others are the text itself.
-    fn of(properties: &mut Properties, [location, inline @ ..]: [&str; 3]) -> Result<Option<Self>, String> {
+    fn of<const N: usize>(properties: &mut Properties, keys: [&str; N]) -> Result<Option<Self>, String> {
+        let Some((&location, inline)) = keys.split_first() else { return Ok(None) };
         // With `probe`, librdkafka looks for the authorities of the operating system.
         if let Some(path) = properties.take(location).filter(|path| path != "probe") {
             return Self::read(location.to_owned(), &properties.folder.join(path)).map(Some);
         }
-        Ok(inline.into_iter().find_map(|key| {
+        Ok(inline.iter().find_map(|&key| {
             properties.take(key).map(|value| Self { key: key.to_owned(), text: pem_lines(&value) })
         }))
     }

@@ -157,7 +157,14 @@ impl<'a> Selection<'a> {
 
     fn status(&self, catalogue: &Catalogue) -> Box<MirrorStatus> {
         let survey = Survey { mirrors: self.mirrors, catalogue, copies: &self.copies, partitions: true };
-        Box::new(survey.status(self.name, catalogue.mirror(self.name).unwrap_or(self.mirror), self.topics))
+        let mut status =
+            survey.status(self.name, catalogue.mirror(self.name).unwrap_or(self.mirror), self.topics);
+        // From the catalogue, so that also a failover and a repeated request name them.
+        status.problems.retain(|problem| problem.code != Problem::FENCE);
+        status
+            .problems
+            .extend(sync::rules::fences_of(catalogue, self.name).into_iter().map(MirrorProblem::of));
+        Box::new(status)
     }
 
     async fn decide(&self, caller: &Context, channels: Vec<PromotedChannel>) -> Answered {
@@ -168,8 +175,9 @@ impl<'a> Selection<'a> {
         let chosen: BTreeSet<_> = self.channels.iter().map(|(channel, _)| channel.generation).collect();
         status.channels.retain(|shown| shown.promotion.is_some() || chosen.contains(&shown.generation));
         // The clients arrive now, and a promoted mirror no longer says what it has left out.
-        status.problems = crate::status::newest(&self.copies.syncs, self.name).problems;
-        status.problems.retain(|problem| Problem::LEFT_OUT.contains(&problem.code.as_str()));
+        let known = crate::status::newest(&self.copies.syncs, self.name).problems.into_iter();
+        status.problems.retain(|problem| problem.code == Problem::FENCE);
+        status.problems.extend(known.filter(|problem| Problem::LEFT_OUT.contains(&problem.code.as_str())));
         Ok(MirrorAnswer::Promoted(status))
     }
 

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | [`runtime`] | start, threads, membership, snapshots, and the handle |
 //! | `maintenance` | retention, compaction, archiving and scrubs |
+//! | [`keys`] | the keyring: master keys, key files, enabling and rotation |
 //! | [`placement`] | pure rules: where replicas and leaders should be, and when a node is ready |
 //! | `entry_repair` | rules: which copies from other replicas repair damaged raft entries |
 //! | [`unsafe_recovery`] | continues from the files of a stopped node after a loss |
@@ -24,6 +25,7 @@
 
 pub mod downgrade;
 mod entry_repair;
+pub mod keys;
 mod maintenance;
 pub mod metrics;
 mod mutex;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::maintenance;
-use crate::runtime::{self, ArchiveLink, NodeConfig, NodeHandle, StartError, Watchdog};
+use crate::runtime::{self, ArchiveLink, NodeConfig, NodeHandle, Start, StartError, Watchdog};
+use crate::{keys, maintenance};
 
 /// Starts nodes.
 #[derive(Debug)]
@@ -23,12 +23,17 @@ impl Node {
         config.executor = watchdog.executor(config.executor);
         config.storage = Watchdog::storage(config.storage);
         let started = executor.start_blocking(async move {
+            // A directory that rejoins gets its keys from the cluster, and the join checks the master keys.
+            if !matches!(config.start, Start::Rejoin { .. }) {
+                keys::check(config.storage.as_ref(), &config.data_dir, &config.encryption.master_keys)?;
+            }
             let linked = config
                 .archive
                 .as_ref()
                 .map(|archive| ArchiveLink::new(archive.url.clone(), archive.segment_age));
             let (link, backups) = linked.unzip();
             let node = runtime::start(&config, link, watchdog)?;
+            keys::start(&node);
             maintenance::start(&node, &config, backups);
             Ok(node)
         });

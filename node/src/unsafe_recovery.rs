@@ -317,13 +317,14 @@ fn recover_groups(
 }
 
 /// Moves logs into a directory with the layout of a data directory, so that `tidelog import` can
-/// read it. If a crash left such a directory, the logs are added to it.
+/// read it, also with its keys. If a crash left such a directory, the logs are added to it.
 fn gather(storage: &dyn Storage, dir: &Path, logs: &[LogId]) -> Result<PathBuf, RecoverError> {
     let gathered = dir.join(GATHERED);
     for log in logs {
         let (from, to) =
             (dir.join("logs").join(log.to_string()), gathered.join("logs").join(log.to_string()));
         let moved = create_dir_durably(storage, dir, parent(&to))
+            .and_then(|()| crate::keys::copy_keys(storage, dir, &gathered, log.generation))
             .and_then(|()| move_to(storage, &from, &to))
             .and_then(|()| storage.sync_dir(parent(&to)))
             .and_then(|()| storage.sync_dir(parent(&from)));

@@ -2,6 +2,7 @@
 //!
 //! Not here: finding leaders, retries and time limits. The [`Cluster`] does that.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +10,13 @@ use bytes::Bytes;
 use tidelog_node::runtime::{Clock, Executor, Job};
 use tidelog_wire::certificates::CertificateStatus;
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, Partition, RaftIndex, Term};
+use tidelog_wire::keys::MasterKeyId;
 use tidelog_wire::protocol::{
     AccessRequest, Answer, ArchiveInfo, ArchivedAccess, BackupProgress, BackupStep, BarrierStep, ChannelInfo,
-    ChannelOptions, Cluster, ClusterInfo, ConsumerGroupInfo, ConsumerRequest, CursorInfo, DeadLetterInfo,
-    JobProgress, MetadataInfo, MirrorAnswer, MirrorJob, MirrorRequest, NewChannel, OffsetSpec, QueueAnswer,
-    QueueRequest, Request, RequestError, RequestErrorKind, RestoredCopy, SettingInfo, ShareGroupInfo,
-    ShareGroupSummary, unexpected_answer,
+    ChannelOptions, Cluster, ClusterInfo, ConsumerGroupInfo, ConsumerRequest, CopyKeysRequest, CursorInfo,
+    DeadLetterInfo, ErrorReply, JobProgress, KeyAnswer, KeyRequest, MetadataInfo, MirrorAnswer, MirrorJob,
+    MirrorRequest, NewChannel, OffsetSpec, QueueAnswer, QueueRequest, Request, RequestError,
+    RequestErrorKind, RestoredCopy, SettingInfo, ShareGroupInfo, ShareGroupSummary, unexpected_answer,
 };
 use tidelog_wire::quotas::{Entity, Rates};
 
@@ -175,6 +177,26 @@ impl AdminClient {
         ask!(self, Target::Leader(channel, log), request; batch, Answer::Produced { .. } => ())
     }
 
+    /// The ids of the master keys that all running nodes have. `None` if the cluster does not encrypt.
+    pub(crate) async fn master_keys(&self) -> Result<Option<BTreeSet<MasterKeyId>>> {
+        let request = Request::CopyKeys(CopyKeysRequest::MasterKeys);
+        match ask!(self, Target::Any, request, Answer::MasterKeys(ids) => ids.map(BTreeSet::from_iter)) {
+            // The node has release 0.1.
+            Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => Ok(None),
+            answer => answer,
+        }
+    }
+
+    pub(crate) async fn keyed_chains(
+        &self,
+        channel: &str,
+        log: LogId,
+        chains: Vec<Chain>,
+    ) -> Result<Vec<Chain>> {
+        let request = Request::CopyKeys(CopyKeysRequest::Chains { log, chains });
+        ask!(self, Target::Leader(channel, log), request, Answer::KeyedChains(keyed) => keyed)
+    }
+
     pub(crate) async fn restore_copy(&self, channel: &str, copy: RestoredCopy) -> Result<()> {
         let (log, request) = (copy.log, Request::Mirror(Box::new(MirrorRequest::RestoreCopy(copy))));
         ask!(self, Target::Leader(channel, log), request, Answer::Mirror(_) => ())
@@ -252,6 +274,11 @@ impl AdminClient {
     pub(crate) async fn certificates(&self, node: NodeId) -> Result<CertificateStatus> {
         let request = Request::Access(AccessRequest::Certificates);
         ask!(self, Target::Node(node), request, Answer::Certificates(status) => *status)
+    }
+
+    /// Asks the `node` that works on the request, or else any node.
+    pub(crate) async fn keys(&self, node: Option<NodeId>, request: KeyRequest) -> Result<KeyAnswer> {
+        ask!(self, node.map_or(Target::Any, Target::Node), Request::Keys(request), Answer::Keys(answer) => answer)
     }
 
     pub(crate) async fn quotas(&self) -> Result<Vec<(Entity, Rates)>> {

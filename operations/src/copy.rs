@@ -8,11 +8,12 @@
 //! Each copy names the offset and the chain at which the log must end, and the node refuses every other one.
 //! So a lost answer, a new leader or another writer can neither repeat nor reorder records: after a failure,
 //! the copying asks for the end of the log and continues there. It continues in the same way if the command is
-//! repeated.
+//! repeated. A cluster that encrypts stores other chains for plain records ([`keys`]).
 
 mod access;
 mod changes;
 mod channel;
+mod keys;
 mod letters;
 pub(crate) mod pipe;
 mod positions;
@@ -27,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::segment::frame::chain_after;
-use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM, StoredBatch};
 use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Request, RequestError};
@@ -38,6 +39,7 @@ pub use access::RestoredAccess;
 pub(crate) use access::{check_revocations, restore_access, restore_quotas};
 pub(crate) use changes::configure;
 pub(crate) use channel::{Created, Template, as_text, create, is_removing};
+pub(crate) use keys::{SourceKeys, by_master};
 pub use positions::Positioned;
 pub(crate) use positions::set_positions;
 pub use queues::CopiedQueues;
@@ -64,6 +66,14 @@ pub(crate) struct Step {
     chain: Chain,
     /// No producer could send this batch here, because records are missing in it or before it.
     has_gaps: bool,
+    has_plain_records: bool,
+}
+
+impl Step {
+    /// The same step for a batch that the leader changes, so that its chain does not follow from its bytes.
+    pub(crate) fn naming_its_chain(self) -> Self {
+        Self { has_gaps: true, ..self }
+    }
 }
 
 /// The part of a log that was read: its end, and the chain there.
@@ -76,16 +86,17 @@ pub(crate) struct History {
 impl History {
     /// Adds the next batch. `chain` is the chain behind it in the source. `None` if records before it are lost: then
     /// the chain differs from that of the source, so that nobody takes the copy for a whole one.
-    pub(crate) fn batch(&mut self, batch: &AnyBatch, chain: Option<Chain>) -> Step {
+    pub(crate) fn batch(&mut self, batch: &StoredBatch, chain: Option<Chain>) -> Step {
         let Self { end: base, chain: before } = *self;
         let last_delta = u64::from(batch.header().last_offset_delta.unsigned_abs());
-        let (end, batch) = (base.plus(last_delta).plus(1), batch.bytes().clone());
-        let covered = batch.get(CHAIN_FROM..).unwrap_or_default();
+        let end = base.plus(last_delta).plus(1);
+        let covered = batch.bytes().get(CHAIN_FROM..).unwrap_or_default();
         let expected = chain_after(before, base, &[covered]);
         let chain = chain.unwrap_or(expected);
-        let has_gaps = expected != chain || !is_whole(&batch);
+        let has_gaps = expected != chain || !is_whole(batch);
+        let has_plain_records = batch.plain().is_some() && batch.count() > 0 && !batch.is_control();
         *self = Self { end, chain };
-        Step { batch, base, before, end, chain, has_gaps }
+        Step { batch: batch.bytes().clone(), base, before, end, chain, has_gaps, has_plain_records }
     }
 
     /// Adds offsets up to `end`, which have no records. `chain` is as for a batch.
@@ -100,17 +111,16 @@ impl History {
         while count > 0 {
             let part = count.min(BATCH_OFFSETS_MAX);
             count -= part;
-            steps.push(self.batch(&AnyBatch::removed(part), chain.filter(|_| count == 0)));
+            steps.push(self.batch(&AnyBatch::removed(part).into(), chain.filter(|_| count == 0)));
         }
         Ok(steps)
     }
 }
 
 /// Whether a producer or the end of a transaction could have appended this batch.
-fn is_whole(batch: &Bytes) -> bool {
-    Batch::parse(batch.clone(), BatchLimits::CAP).is_ok()
-        || Batch::parse_transactional(batch.clone(), BatchLimits::CAP).is_ok()
-        || ControlRecord::of(batch).is_some()
+fn is_whole(batch: &StoredBatch) -> bool {
+    Batch::parse_stored(batch.bytes().clone(), BatchLimits::CAP, batch.is_transactional()).is_ok()
+        || ControlRecord::of(batch.bytes()).is_some()
 }
 
 /// A chain as text: 16 hexadecimal digits.
@@ -168,7 +178,11 @@ impl Target {
 async fn copy_all(target: &Target, steps: &[Step]) -> Result<()> {
     let (mut left, mut tries) = (steps, 0);
     while !left.is_empty() {
-        let Some(error) = send_all(target, left).await else { return Ok(()) };
+        let failure = match Box::pin(target.prepared(left)).await {
+            Err(OperationError::Request(error)) => Some(error),
+            prepared => send_all(target, &prepared?).await,
+        };
+        let Some(error) = failure else { return Ok(()) };
         let end = target.end().await?;
         let done = left.iter().take_while(|step| step.end <= end).count();
         tries = if done > 0 { 0 } else { tries + 1 };

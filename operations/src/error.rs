@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use tidelog_archive::ArchiveError;
+use tidelog_engine::encryption::KeyError;
 use tidelog_engine::offline::OfflineError;
 use tidelog_state::archived::UnknownCheckpoint;
 use tidelog_wire::ids::{LogId, Offset};
@@ -106,6 +107,25 @@ pub enum OperationError {
          nodes finish it once their partitions have leaders; check `tidelog health`, and repeat the command to see the result"
     )]
     PromotionUnfinished { channel: String, others: usize },
+    #[error(
+        "E3520 the change of master key {master} is committed, but not known to be complete: keep all master keys, check \
+         `tidelog health`, and repeat the command; cause: {why}"
+    )]
+    KeysUnfinished { master: tidelog_wire::keys::MasterKeyId, why: String },
+    #[error("E3521 a node runs a release without encryption; nothing was changed: upgrade all nodes first")]
+    KeysUnsupported,
+    #[error(
+        "E3522 the check of the archive has not ended; nothing was changed: keep all master keys, check the store, and \
+         repeat the command; cause: {why}"
+    )]
+    KeysUnchecked { why: String },
+    #[error(
+        "E2620 the source is encrypted, and this cluster does not encrypt; nothing was changed: give all nodes the master \
+         key {needed}, run `tidelog keys enable`, and repeat the command"
+    )]
+    NotEncrypting { needed: String },
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]

@@ -31,7 +31,7 @@ use tidelog_wire::protocol::{ErrorCode, ErrorReply, OffsetSpec};
 
 use crate::Progress;
 use crate::client::AdminClient;
-use crate::copy::{self, Copied, History, Of, Positioned, Scope, Target, Template, chain_text};
+use crate::copy::{self, Copied, History, Of, Positioned, Scope, SourceKeys, Target, Template, chain_text};
 use crate::error::{OperationError, Result};
 pub use reading::Skipped;
 use reading::{Contents, read_all};
@@ -96,7 +96,7 @@ pub struct ImportedLog {
     /// First offset and end of the copied records whose commit the source cannot prove.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unproven: Option<[u64; 2]>,
-    /// Chain at the end, on all compared nodes. It is that of the source, unless records are lost.
+    /// Chain at the end, on all compared nodes. It is that of the source, unless records are lost or newly encrypted.
     pub chain: String,
     pub compared: Vec<NodeId>,
 }
@@ -120,6 +120,7 @@ pub async fn run(
     if choices.unproven.is_none() {
         source.refuse_unproven(&begins)?;
     }
+    let keys = SourceKeys::new(&source.keys(generation)?, client.master_keys().await?.as_ref())?;
     let catalogue = source.catalogue.as_ref();
     let template =
         Template::new(channel.clone(), catalogue, generation).writable().for_cluster(client).await?;
@@ -131,14 +132,20 @@ pub async fn run(
     let (mut partitions, mut logs) = (Vec::new(), BTreeMap::new());
     for begin in begins {
         let log = client.log(&channel, begin.log.partition).await?;
-        let target = Target { client: client.clone(), channel: channel.clone(), log, is_restore: false };
+        let target = Target {
+            client: client.clone(),
+            channel: channel.clone(),
+            log,
+            is_restore: false,
+            keys: keys.clone(),
+        };
         let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
         let compacted =
             begin.stretches.iter().map(|stretch| stretch.files.compacted_to_max(source.storage.as_ref()));
         let compacted_to = compacted.max().unwrap_or_default();
         let (resumed_at, copied, contents) =
             copy_log(&target, &source.storage, begin, choices, progress).await?;
-        let compared = target.prove(copied.end, copied.chain, Of::All).await?;
+        let (compared, chain) = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
         client.trim(&channel, log, start).await?;
         all.skipped.extend(contents.skipped);
@@ -152,7 +159,7 @@ pub async fn run(
             offsets: [start.get(), copied.end.get()],
             resumed_at: resumed_at.get(),
             unproven: contents.unproven,
-            chain: chain_text(copied.chain),
+            chain: chain_text(chain),
             compared,
         });
     }

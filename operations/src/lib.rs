@@ -1,4 +1,4 @@
-//! Procedures of many requests: backup, restore, import, the reset of offsets, and the commands of mirrors.
+//! Procedures of many requests: backup, restore, import, the reset of offsets, and the commands of mirrors and keys.
 //!
 //! Each one is an ordinary client of a cluster. It sends requests of the native protocol through an [`AdminClient`],
 //! and returns a result that its caller prints. So the command line, the admin API and the simulator run the same code.
@@ -14,6 +14,7 @@ pub mod concurrently;
 mod copy;
 mod error;
 pub mod import;
+pub mod keys;
 pub mod mirror;
 mod ranges;
 pub mod reset_offsets;

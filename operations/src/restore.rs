@@ -1,10 +1,10 @@
 //! Copies a backup, or the newest state in an archive, into a running cluster.
 //!
 //! 1. It reads the checkpoints of all groups: channels, settings, cursors, offsets of consumer groups, users
-//!    and permissions (`source`). Then it chooses the channels and their segments (`plan`).
+//!    and permissions (`source`). Then it chooses the channels and their segments (`plan`), and their keys (`keys`).
 //! 2. It creates all channels with the first offsets and chains of their archived logs.
 //! 3. It downloads and verifies one segment after the other, and appends the batches unchanged (`archived`).
-//!    So records keep their offsets, and each log has the chains of the source.
+//!    So records keep their offsets, and each log has the chains of the source, unless this cluster must encrypt them.
 //! 4. It ends the transactions that are still open (`transactions`), and compares the chain at the end with the replicas.
 //! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
 //! 6. It gives mirrored channels back to their mirrors, which are paused (`mirrors`).
@@ -17,6 +17,7 @@
 
 mod archived;
 mod defaults;
+mod keys;
 mod mirrors;
 mod plan;
 mod reading;
@@ -31,6 +32,7 @@ use std::sync::atomic::AtomicU64;
 
 use tidelog_archive::{Archive, ArchiveId, BackupName};
 use tidelog_engine::storage::Storage;
+use tidelog_state::keys::PASSWORDS;
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -114,7 +116,8 @@ pub async fn run(
         true => Some(client.metadata(None).await?.channels.iter().map(|known| known.generation).collect()),
         false => None,
     };
-    let saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
+    let mut saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
+    let passwords = Box::pin(source.find_keys(client, &mut saved, wanted.is_all(), archive.id() == own, &mut restored)).await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
     let scope = Scope { is_all: wanted.is_all() && !is_partial, is_own: archive.id() == own };
     let (mut quotas, mut defaults) = (None, None);
@@ -126,6 +129,9 @@ pub async fn run(
             );
         } else {
             copy::check_revocations(client, catalogue).await?;
+            if let Some(keys) = passwords.filter(|_| catalogue.user_keys().next().is_some()) {
+                Box::pin(keys.give_all(client, PASSWORDS)).await?;
+            }
             defaults = Some(Defaults::begin(client, catalogue).await?);
             restored.set_access(copy::restore_access(client, undo_removals, catalogue).await?);
             quotas = Some(catalogue.quotas());
@@ -217,12 +223,13 @@ async fn copy_channels(
 }
 
 /// Separates an error that concerns only one channel from all others: the cluster refuses it, or has another one
-/// with its name.
+/// with its name, or one of its keys is lost.
 fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(
             conflict @ (OperationError::OtherPartitions { .. }
             | OperationError::WithoutDelays { .. }
+            | OperationError::Key(_)
             | OperationError::OlderRecords { .. }
             | OperationError::SourceMismatch { .. }
             | OperationError::BeyondUntil { .. }),

@@ -1,7 +1,7 @@
 //! The content of a raft entry: a [`Command`], in a format that stays readable across releases.
 //!
 //! An entry has two byte strings. `context` is small; every component on the entry's way reads it.
-//! `data` is the payload. For a record batch, `data` is the batch exactly as the client sent it,
+//! `data` is the payload. For a record batch, `data` is the batch exactly as the log stores it,
 //! which saves copies and checks. Every other command has its fields in `data`.
 //!
 //! Entries are persisted, and other releases read them. So every entry begins with a version,
@@ -61,7 +61,7 @@ encode_enum! {
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
     pub enum Command {
-        /// Appends one record batch to a log, exactly as the client sent it. `append_time` is the
+        /// Appends one record batch to a log, as the client sent it or encrypted. `append_time` is the
         /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
         /// to the log's last append time if it is lower. Data groups only.
         1 = Append { log: LogId, append_time: TimestampMs, batch: Bytes as elsewhere InData } since 1,

@@ -16,6 +16,7 @@
 //! | [`cluster`] | nodes, zones, raft groups, events | |
 //! | [`channels`] | generations and settings | |
 //! | [`access`] | users, permissions, quotas, revocations | |
+//! | [`keys`] | the wrapped keys of each channel | the key of each log |
 //! | [`logs`] | producer ids | records, producers, cursors |
 //! | [`groups`] | the raft group of each consumer group | offsets and members |
 //! | [`transactions`] | | transactional ids, parts of open transactions |
@@ -36,6 +37,7 @@ pub mod command;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod groups;
+pub mod keys;
 pub mod logs;
 pub mod machine;
 pub mod mirrors;

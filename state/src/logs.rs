@@ -11,6 +11,7 @@
 //! | `producer_ids` | the ids that the catalogue assigns, and which of them may be older than a channel |
 //! | `producers` | whose the idempotent producers are, and which are evicted |
 //! | `group_producers` | their limit for all logs together |
+//! | `retry_hashes` | whether a retry has the same records, also if they are encrypted |
 //! | `idempotency` | the keys of requests that clients may repeat |
 //! | `expiry`, `expiry_commands` | which producers have expired; when a leader proposes to remove them, and old keys |
 //!
@@ -29,6 +30,7 @@ mod idempotency;
 mod marks;
 mod producer_ids;
 mod producers;
+mod retry_hashes;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -43,3 +45,4 @@ pub(crate) use idempotency::IdempotencyKeys;
 pub use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use producers::Producers;
 pub(crate) use producers::{OwnedProducers, SharedProducers};
+pub(crate) use retry_hashes::records_checksum;

@@ -19,6 +19,7 @@ use tidelog_wire::zones::{ZONE_NAME_RULE, ZONES_MAX, instead_of};
 
 use crate::channels::NameProblem;
 use crate::cluster::NodeState;
+use crate::keys::KeyRefusal;
 use crate::mirrors::MirrorRefusal;
 use crate::mirrors::ModeRefusal;
 use crate::queues::QueueRefusal;
@@ -356,9 +357,9 @@ encode_enum! {
         /// The plan for the replicas of a group is out of date.
         #[error("group {group} has changed since this step was planned")]
         63 = StalePlan { group: GroupId },
-        /// An earlier request had the same idempotency key, but other records.
+        /// An earlier request had the same idempotency key, but records with the hash `content`.
         #[error("the idempotency key belongs to another request")]
-        64 = KeyReused,
+        64 = KeyReused { content: u64 },
         /// The owner has its share of the group's idempotency keys. Retry later.
         #[error("this principal has {kept} idempotency keys, which is its share")]
         65 = TooManyKeys { kept: u64 },
@@ -371,5 +372,11 @@ encode_enum! {
         /// The mirrors of the cluster do not allow the command.
         #[error("{reason}")]
         68 = Mirror { reason: Box<MirrorRefusal> },
+        /// The keys of the cluster do not allow the command.
+        #[error("{reason}")]
+        69 = Keys { reason: KeyRefusal },
+        /// The batch is plain or has an earlier key, because the log got its key while the batch was on its way. Retry.
+        #[error("log {log} has got a new key; retry")]
+        70 = StaleKey { log: LogId },
     }
 }

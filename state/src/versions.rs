@@ -35,6 +35,9 @@ pub const GENESIS_VERSION: u16 = 1;
 /// The apply version that introduced transactions.
 pub const TRANSACTIONS_VERSION: u16 = 2;
 
+/// The apply version that introduced rules that deny, or name a role or a range of addresses.
+pub const DENIALS_VERSION: u16 = 2;
+
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
 

@@ -30,10 +30,11 @@ OPTIONS = {
     "--deb": (path, "three-machines: takes the programs and the unit from this package"),
     "--root": (path, "package-check: a folder that debootstrap has made with --include=systemd"),
     "--karapace": (os.path.abspath, "schemas: the path of a Python that has Karapace, to run it on tidelog"),
+    "--provider": (path, "logins: another script for oidc-provider, with the same clients"),
     "--ids": (int, "transaction-ids: how many"),
-    "--nodes": (int, "transaction-ids: the size of the cluster"),
+    "--nodes": (int, "transaction-ids, logins: the size of the cluster"),
     "--appends": (int, "http-retries: how many"),
-    "--mebibytes": (int, "search-speed, mirror-speed: the size of the channel"),
+    "--mebibytes": (int, "search-speed, encryption-speed, mirror-speed: the size of the channel"),
     "--jobs": (int, "queue-jobs: how many"),
     "--load": (path, "queue-speed, queue-delays: the program of queues/load, if it is built already"),
     "--backlog": (int, "queue-speed: the records in each system"),
@@ -52,7 +53,7 @@ def pytest_addoption(parser):
     group.addoption("--programs", type=path, default=TARGET / "debug", help="the folder with the programs or packages")
     for name, (kind, about) in OPTIONS.items():
         group.addoption(name, type=kind, help=about)
-    group.addoption("--quick", action="store_true", help="kafka-clients, mirror: only the tests of the gate")
+    group.addoption("--quick", action="store_true", help="kafka-clients, encryption, mirror: only the tests of the gate")
     group.addoption("--ascending", action="store_true", help="queue-delays: delivery times rise with the offsets")
 
 

@@ -7,6 +7,7 @@ use tidelog_client::Start;
 
 use crate::commands::access::acl::Permission;
 use crate::commands::access::quota::Quota;
+use crate::commands::access::token::Token;
 use crate::commands::access::user::User;
 use crate::commands::backup::Backup;
 use crate::commands::bench::Bench;
@@ -20,6 +21,7 @@ use crate::commands::group::Group;
 use crate::commands::group::work::Work;
 use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
+use crate::commands::keys::Keys;
 use crate::commands::mirror::arguments::Mirror;
 use crate::commands::produce::Produce;
 use crate::commands::restore::Restore;
@@ -164,6 +166,9 @@ pub(crate) enum Command {
     /// Adds, lists and removes users, who log in with a password.
     #[command(subcommand)]
     User(User),
+    /// Checks the tokens of an OIDC provider.
+    #[command(subcommand)]
+    Token(Token),
     /// Adds, lists and removes permissions of clients.
     ///
     /// The clients in `access.admins` of the nodes need none. By default these are all clients with a
@@ -201,6 +206,12 @@ pub(crate) enum Command {
     /// standby takes over with `failover`. See docs/reference/mirror.md.
     #[command(subcommand)]
     Mirror(Mirror),
+    /// Encrypts records at rest, and rotates, shows and retires the master keys.
+    ///
+    /// Each node gets the master keys from `encryption.key_file` or `encryption.key_command`. See
+    /// docs/operations/encryption.md.
+    #[command(subcommand)]
+    Keys(Keys),
     /// Inspects, verifies and repairs segment files without a server.
     ///
     /// Works on the data directory of a running or stopped node, on parts of it, and on copies.
@@ -237,6 +248,7 @@ impl Command {
                 | Self::Bench(_)
                 | Self::Profile(_)
                 | Self::Segment(_)
+                | Self::Keys(Keys::Generate { .. })
                 | Self::WorkGuard
                 | Self::Explain { .. }
                 | Self::Version
@@ -278,6 +290,10 @@ pub(crate) struct Up {
     /// users, and DIR/kafka.properties has the other settings of clients.
     #[arg(long)]
     pub(crate) kafka_tls: bool,
+    /// A new cluster encrypts all records at rest. Its master keys are in DIR/master.keys, which the command creates if
+    /// it is missing.
+    #[arg(long)]
+    pub(crate) encrypt: bool,
     /// Object store for a copy of all records of a new cluster, such as `s3://BUCKET/FOLDER` or
     /// `file:///DIRECTORY`. Credentials come from the environment.
     #[arg(long, value_name = "URL")]

@@ -1,7 +1,7 @@
 //! The commands: one module each, named as on the command line.
 //!
 //! Exceptions: `local` has `up`, `down` and `restart-node`, which change a cluster on this machine.
-//! `access` has `user`, `acl` and `quota`. `profile` is beside its list, in `crate::profiles`.
+//! `access` has `user`, `token`, `acl` and `quota`. `profile` is beside its list, in `crate::profiles`.
 //! `work` is beside the other commands for share groups, in `group`.
 //!
 //! Not here: how the command line is read (`crate::arguments`), how results are printed
@@ -22,6 +22,7 @@ pub(crate) mod explain;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod import;
+pub(crate) mod keys;
 pub(crate) mod local;
 pub(crate) mod mirror;
 pub(crate) mod produce;

@@ -22,6 +22,7 @@ mod configuration;
 mod directory;
 mod local;
 mod machine;
+mod master_keys;
 mod node;
 pub(crate) mod own_node;
 mod permissions;
@@ -30,6 +31,7 @@ mod redaction;
 mod report;
 mod shell;
 mod supervisor;
+mod tokens;
 
 use std::path::{Path, PathBuf};
 

@@ -9,8 +9,9 @@ use tidelog_engine::offline::OfflineError;
 use tidelog_engine::offline::repair::RepairError;
 use tidelog_node::unsafe_recovery::RecoverError;
 use tidelog_operations::OperationError;
-use tidelog_wire::access::{Principal, Resource};
+use tidelog_wire::access::RuleKey;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
+use tidelog_wire::keys::MasterKeyId;
 use tidelog_wire::protocol::as_cause;
 
 use crate::commands::produce::input::InputError;
@@ -260,10 +261,14 @@ pub enum CliError {
     Password { reason: &'static str },
     #[error("E3271 there is no user `{name}`: `tidelog user list` shows all")]
     NoUser { name: String },
+    #[error(transparent)]
+    Token(#[from] tidelog_wire::protocol::TokenError),
     #[error(
-        "E3272 {principal} has no permission of its own for {resource}; nothing was changed: `tidelog acl list` shows all rules"
+        "E2740 cannot read a token: name a text file that has it, or send it to standard input; it is never an argument"
     )]
-    NoRule { principal: Principal, resource: Resource },
+    TokenFile,
+    #[error("E3272 there is no {rule}; nothing was changed: `tidelog acl list` shows all rules")]
+    NoRule { rule: Box<RuleKey> },
     #[error(
         "E3287 there is no quota for {entity}; nothing was changed: `tidelog quota list` shows all quotas"
     )]
@@ -487,6 +492,26 @@ pub enum CliError {
          or delete anything"
     )]
     MirrorDiffers { name: String },
+    #[error(
+        "E3523 it is not fully known what needs the master keys; nothing was changed: keep all keys, remove the cause, and \
+         repeat the command; cause: {first}"
+    )]
+    KeysUnknown { first: String },
+    #[error(
+        "E3524 the last change of keys is unfinished, as listed: keep all master keys, and check `tidelog health`"
+    )]
+    KeysChanging,
+    #[error("E3525 the cluster knows no master key {id}; nothing was changed: name one of its keys: {known}")]
+    NoMasterKey { id: MasterKeyId, known: String },
+    #[error(
+        "E3526 master key {id} is in use, with {channels} live channels; nothing was changed: first run `tidelog keys rotate \
+         --to ID` with another key"
+    )]
+    MasterKeyInUse { id: MasterKeyId, channels: u64 },
+    #[error(transparent)]
+    KeySource(#[from] tidelog_engine::encryption::KeySourceError),
+    #[error(transparent)]
+    Key(#[from] tidelog_engine::encryption::KeyError),
     #[error(transparent)]
     Operation(OperationError),
     #[error(transparent)]
@@ -559,9 +584,13 @@ impl CliError {
                 | Self::SearchIncomplete { .. }
                 | Self::RecordsHeld { .. }
                 | Self::MirrorJobBehind { .. }
+                | Self::KeysUnknown { .. }
         ) {
             ExitCode::from(3)
-        } else if matches!(self, Self::NotBalanced { .. } | Self::MirrorIncomplete { .. }) {
+        } else if matches!(
+            self,
+            Self::NotBalanced { .. } | Self::MirrorIncomplete { .. } | Self::KeysChanging
+        ) {
             ExitCode::from(4)
         } else {
             ExitCode::FAILURE

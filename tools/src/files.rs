@@ -144,6 +144,17 @@ pub(crate) fn replace_bytes(path: &Path, bytes: &[u8], access: Access) -> Result
     write().map_err(failed(path, "write it"))
 }
 
+/// Appends to a file, durably. An existing file keeps its owner, its mode and its bytes. Only the owner can read a new one.
+pub(crate) fn append_secret(path: &Path, text: &str) -> Result<()> {
+    let write = || {
+        let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        File::open(fs::canonicalize(path)?.with_file_name("."))?.sync_all()
+    };
+    write().map_err(failed(path, "write it"))
+}
+
 /// Sets the group, and then the mode, whatever the umask.
 fn share(file: &File, group: u32, mode: u32) -> io::Result<()> {
     std::os::unix::fs::fchown(file, None, Some(group))?;

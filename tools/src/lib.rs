@@ -17,6 +17,7 @@ mod examples;
 pub mod files;
 pub mod ledger;
 pub mod local;
+mod master_keys;
 pub mod measure;
 mod online;
 mod outcome;
@@ -35,7 +36,7 @@ use clap::parser::ValueSource;
 use serde_json::json;
 
 use arguments::{Arguments, Command};
-use commands::access::{acl, quota, user};
+use commands::access::{acl, quota, token, user};
 use commands::{
     backup, bench, certs, channel, cluster, consume, cursor, demo, events, explain, group, health, import,
     mirror, produce, restore, segment, status, transaction,
@@ -83,6 +84,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Demo(demo) => Box::pin(demo::run(demo, output)).await,
         Command::Bench(bench) => Box::pin(bench::run(bench, profile, output)).await,
         Command::Certs(certs) => Box::pin(certs::run(certs, profile, output)).await,
+        Command::Keys(command) => Box::pin(commands::keys::run(command, profile, output)).await,
         Command::Profile(command) => profiles::command::run(command, output),
         Command::Health(flags) => Box::pin(health::run(flags, profile, output)).await,
         Command::Doctor(flags) => Box::pin(doctor::run(flags, profile, output)).await,
@@ -100,6 +102,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Group(group) => group::run(group, &client().await?, output).await,
         Command::Transaction(command) => Box::pin(transaction::run(command, &client().await?, output)).await,
         Command::User(user) => user::run(user, &client().await?, output).await,
+        Command::Token(token) => token::run(token, &client().await?, output).await,
         Command::Acl(acl) => acl::run(acl, &client().await?, output).await,
         Command::Quota(quota) => quota::run(quota, &client().await?, output).await,
         Command::Import(import) => Box::pin(import::run(import, &client().await?, output)).await,

@@ -12,6 +12,7 @@ use crate::commands::access::user::User;
 use crate::commands::cluster::arguments::{Cluster, Zone};
 use crate::commands::cursor::Cursor;
 use crate::commands::group::Group;
+use crate::commands::keys::Keys;
 use crate::commands::transaction::Transaction;
 use crate::error::CliError;
 
@@ -27,6 +28,7 @@ impl Command {
             Self::Produce(_) | Self::Work(_) | Self::Import(_) | Self::Restore(_) => true,
             Self::Certs(certs) => certs.has_side_effects(),
             Self::Mirror(mirror) => mirror.has_side_effects(),
+            Self::Keys(keys) => !matches!(keys, Keys::Generate { .. } | Keys::Status),
             Self::Backup(backup) => backup.has_side_effects(),
             Self::Channel(channel) => {
                 !matches!(channel, Channel::List | Channel::Describe { .. } | Channel::Readers { .. })
@@ -63,6 +65,7 @@ impl Command {
             | Self::WorkGuard
             | Self::Version
             | Self::Manual { .. }
+            | Self::Token(_)
             | Self::Completions { .. } => false,
         }
     }
@@ -121,6 +124,12 @@ impl CliError {
             | Self::NoSuchProfile { .. }
             | Self::ProfileName { .. }
             | Self::NoHome
+            | Self::Key(_)
+            | Self::KeySource(_)
+            | Self::KeysUnknown { .. }
+            | Self::KeysChanging
+            | Self::NoMasterKey { .. }
+            | Self::MasterKeyInUse { .. }
             | Self::StoreUnusable { .. }
             | Self::ShapeMismatch { .. }
             | Self::NoPorts { .. }
@@ -186,6 +195,8 @@ impl CliError {
             | Self::ClientsMissing { .. }
             | Self::Password { .. }
             | Self::NoUser { .. }
+            | Self::Token(_)
+            | Self::TokenFile
             | Self::NoRule { .. }
             | Self::NoQuota { .. }
             | Self::UnknownCode { .. }
@@ -209,7 +220,7 @@ fn outcome_of(error: &OperationError) -> Outcome {
         Error::Request(error) if error.may_have_committed() => Outcome::Unknown,
         // The records were appended, and some replicas are behind.
         Error::NotCaughtUp { .. } => Outcome::Committed,
-        Error::PromotionUnfinished { .. } => Outcome::Committed,
+        Error::PromotionUnfinished { .. } | Error::KeysUnfinished { .. } => Outcome::Committed,
         // The name is taken or invalid. A node sends only a text, but the code in a message never changes.
         Error::NotBackedUp { why } if why.split(' ').next() == Some("E1255") => Outcome::NotCommitted,
         Error::NotRemoved { .. }
@@ -236,6 +247,10 @@ fn outcome_of(error: &OperationError) -> Outcome {
         | Error::QueueAhead { .. }
         | Error::QueueLacksLetters { .. }
         | Error::NoBackup { .. }
+        | Error::NotEncrypting { .. }
+        | Error::Key(_)
+        | Error::KeysUnsupported
+        | Error::KeysUnchecked { .. }
         | Error::RevokedInBackup { .. } => Outcome::NotCommitted,
     }
 }

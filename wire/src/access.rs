@@ -1,11 +1,12 @@
 //! Who may do what: principals, operations, resources, and the rules that connect them.
 //!
-//! An [`Acl`] allows a principal operations on a resource. No rule denies anything. If a name in a
+//! An [`Acl`] allows or denies a principal operations on a resource. Any denial wins. If a name in a
 //! rule ends with `*`, the rule holds for all names with that prefix.
 //!
 //! | type | text |
 //! |---|---|
-//! | [`Principal`] | `anonymous`, `client:NAME`, `user:NAME` |
+//! | [`Principal`] | `anonymous`, `client:NAME`, `user:NAME`, `role:NAME` |
+//! | [`AddressRange`] | `192.0.2.7`, `10.0.0.0/8`, `2001:db8::/32` |
 //! | [`Resource`] | `cluster`, `channel:NAME`, `group:NAME`, `transaction:NAME` |
 //! | [`Operation`] | `read`, `describe-configs` and others |
 //!
@@ -13,6 +14,8 @@
 //!
 //! Not here: how the keys are computed (`tidelog_tls::scram`), and the decision about a request
 //! (`Broker` of the server).
+
+mod rules;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,6 +26,7 @@ use bincode::{Decode, Encode};
 use crate::enum_table::enum_table;
 use crate::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use crate::{encode_enum, encode_struct};
+pub use rules::{Acl, AddressRange, Attributes, Effect, ROLES_MAX, Roles, RuleKey};
 
 /// Longest name of a principal, in bytes.
 pub const PRINCIPAL_NAME_BYTES_MAX: usize = 128;
@@ -35,17 +39,18 @@ pub const SALT_BYTES: std::ops::RangeInclusive<usize> = 8..=64;
 pub const ITERATIONS: std::ops::RangeInclusive<u32> = 4096..=65_536;
 /// Longest salt or key in a file or a raft entry, in bytes.
 const KEY_BYTES_MAX: usize = 64;
+/// The same for a key that may be encrypted.
+const SEALED_KEY_BYTES_MAX: usize = 128;
 
 encode_enum!(ResourceKind { 1 = Cluster, 2 = Channel, 3 = ConsumerGroup, 4 = Transaction });
 encode_struct! {
     KeysChanges { sha256, sha512 }
     Resource { kind, name }
-    Acl { principal, resource, operations }
     PasswordKeys {
         iterations,
         salt: list KEY_BYTES_MAX,
-        stored_key: list KEY_BYTES_MAX,
-        server_key: list KEY_BYTES_MAX,
+        stored_key: list SEALED_KEY_BYTES_MAX,
+        server_key: list SEALED_KEY_BYTES_MAX,
     }
     UserKeys { sha256, sha512 }
 }
@@ -55,8 +60,8 @@ encode_struct! {
 pub enum InvalidAccess {
     /// Not a principal.
     #[error(
-        "expected `anonymous`, `client:NAME` or `user:NAME`; a name has 1 to 128 visible ASCII characters without `,`, and \
-         `*` only at its end"
+        "expected `anonymous`, `client:NAME`, `user:NAME` or `role:NAME`; a name has 1 to 128 visible ASCII characters \
+         without `,`, and `*` only at its end; a role has 1 to 128 bytes without control characters"
     )]
     Principal,
     /// Not a resource.
@@ -70,6 +75,11 @@ pub enum InvalidAccess {
         "expected `all`, or a list of read, write, create, delete, alter, describe, alter-configs, describe-configs"
     )]
     Operation,
+    /// Not a range of addresses.
+    #[error(
+        "expected an IP address, or the first address of a network with its prefix, such as `10.0.0.0/8`; no host name"
+    )]
+    Range,
 }
 
 /// Who sends a request.
@@ -79,8 +89,10 @@ pub enum Principal {
     Anonymous,
     /// The holder of a client certificate.
     Client(String),
-    /// A user who logged in with a password.
+    /// A user who logged in with a password or a token.
     User(String),
+    /// In a rule: each user whose token has this role.
+    Role(String),
 }
 
 impl Principal {
@@ -89,10 +101,10 @@ impl Principal {
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Anonymous, Self::Anonymous) => true,
-            (Self::Client(rule), Self::Client(name)) | (Self::User(rule), Self::User(name)) => {
-                covers(rule, name)
-            }
-            (Self::Anonymous | Self::Client(_) | Self::User(_), _) => false,
+            (Self::Client(rule), Self::Client(name))
+            | (Self::User(rule), Self::User(name))
+            | (Self::Role(rule), Self::Role(name)) => covers(rule, name),
+            (Self::Anonymous | Self::Client(_) | Self::User(_) | Self::Role(_), _) => false,
         }
     }
 
@@ -103,11 +115,18 @@ impl Principal {
         (1..=PRINCIPAL_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
     }
 
+    /// Whether a role may have this name: 1 to 128 bytes without control characters. Providers use spaces and commas.
+    #[must_use]
+    pub fn is_role(name: &str) -> bool {
+        (1..=PRINCIPAL_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
+    }
+
     /// Whether a rule can be about `self`.
     #[must_use]
     pub fn is_valid_in_rule(&self) -> bool {
         match self {
             Self::Anonymous => true,
+            Self::Role(name) => Self::is_role(name),
             Self::Client(name) | Self::User(name) => {
                 let beginning = name.strip_suffix('*').unwrap_or(name);
                 name == "*" || Self::is_name(beginning) && name.len() <= PRINCIPAL_NAME_BYTES_MAX
@@ -122,6 +141,7 @@ impl fmt::Display for Principal {
             Self::Anonymous => out.write_str("anonymous"),
             Self::Client(name) => write!(out, "client:{name}"),
             Self::User(name) => write!(out, "user:{name}"),
+            Self::Role(name) => write!(out, "role:{name}"),
         }
     }
 }
@@ -134,6 +154,7 @@ impl FromStr for Principal {
             None if text == "anonymous" => Self::Anonymous,
             Some(("client", name)) => Self::Client(name.to_owned()),
             Some(("user", name)) => Self::User(name.to_owned()),
+            Some(("role", name)) => Self::Role(name.to_owned()),
             _ => return Err(InvalidAccess::Principal),
         };
         Some(principal).filter(Self::is_valid_in_rule).ok_or(InvalidAccess::Principal)
@@ -147,6 +168,7 @@ impl Field for Principal {
             Self::Anonymous => out.put(&1_u8).text("", 0),
             Self::Client(name) => out.put(&2_u8).put(name),
             Self::User(name) => out.put(&3_u8).put(name),
+            Self::Role(name) => out.put(&4_u8).put(name),
         };
     }
 
@@ -155,6 +177,7 @@ impl Field for Principal {
             (1, name) if name.is_empty() => Ok(Self::Anonymous),
             (2, name) => Ok(Self::Client(name)),
             (3, name) => Ok(Self::User(name)),
+            (4, name) => Ok(Self::Role(name)),
             _ => Err(MalformedField { field, problem: "unknown" }),
         }
     }
@@ -268,7 +291,7 @@ enum_table! {
     pub const ALL: [Self; 8];
 }
 
-/// Operations that a rule allows.
+/// Operations that a rule allows or denies.
 pub type Operations = BTreeSet<Operation>;
 
 /// One bit for each operation (2 bytes), in the order of [`Operation::ALL`].
@@ -320,17 +343,6 @@ impl Operation {
         }
         operations.iter().map(|operation| operation.name()).collect::<Vec<_>>().join(",")
     }
-}
-
-/// A rule: allows a principal operations on a resource.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Acl {
-    /// Who.
-    pub principal: Principal,
-    /// On what.
-    pub resource: Resource,
-    /// Does what.
-    pub operations: Operations,
 }
 
 /// What the cluster stores of a password for one hash function: the keys of SCRAM (RFC 5802). Nobody

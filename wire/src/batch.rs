@@ -12,6 +12,7 @@
 //! 3. [`Batch::stamped`] returns the batch as a log stores it: 21 new bytes, and the shared rest.
 //! 4. [`AnyBatch::parse`] is for readers of a log. It accepts everything that a Kafka log may
 //!    contain.
+//! 5. [`StoredBatch::parse`] also accepts an encrypted batch, which the other two refuse.
 //!
 //! Each rule has its own error: exactly one batch; size within the limit; magic 2; correct
 //! checksum; a known codec; and the rules for attributes, records and producer, which differ
@@ -27,11 +28,13 @@ use crate::limits;
 mod any;
 mod error;
 mod rules;
+mod stored;
 #[cfg(test)]
 mod tests;
 
 pub use any::AnyBatch;
 pub use error::BatchError;
+pub use stored::{ENCRYPTION_BYTES, StoredBatch, decrypt_with, is_encrypted, key_id, plain_len};
 
 /// Bytes of a batch before its records.
 pub const HEADER_BYTES: usize = 61;
@@ -104,7 +107,7 @@ impl Codec {
 /// Limits that a batch is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimits {
-    /// Largest batch accepted, header included.
+    /// Largest batch accepted, header included. What encryption adds does not count.
     pub batch_bytes_max: usize,
 }
 
@@ -248,10 +251,17 @@ impl BatchHeader {
             .and_then(|length| length.checked_add(LENGTH_FROM))
             .filter(|total| *total >= HEADER_BYTES)
             .ok_or(BatchError::Length { length: self.length })?;
-        if total > limits.batch_bytes_max {
-            return Err(BatchError::TooLarge { bytes: total, max: limits.batch_bytes_max });
+        let plain = if self.is_encrypted() { total - ENCRYPTION_BYTES } else { total };
+        if plain > limits.batch_bytes_max {
+            return Err(BatchError::TooLarge { bytes: plain, max: limits.batch_bytes_max });
         }
         Ok(total)
+    }
+
+    /// Whether the records are encrypted: see [`StoredBatch`].
+    #[must_use]
+    pub const fn is_encrypted(&self) -> bool {
+        self.attributes & rules::ENCRYPTED != 0
     }
 
     /// Whether the batch belongs to a transaction: it has records of one, or ends one.
@@ -279,6 +289,9 @@ impl BatchHeader {
 }
 
 /// A complete batch that a producer may send: it passed all checks of lengths, checksum and rules.
+///
+/// A log appends this type. So [`Batch::copied`] and [`Batch::parse_stored`] can also put an encrypted batch into it,
+/// which gives no records, and whose header must not change.
 ///
 /// Cheap to clone: the bytes are shared.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -360,12 +373,24 @@ impl Batch {
     /// [`BatchError`] of the first broken rule.
     pub fn parse_transactional(bytes: Bytes, limits: BatchLimits) -> Result<Self, BatchError> {
         let (header, body_bytes) = intact(&bytes, limits)?;
-        let flipped = BatchHeader { attributes: header.attributes ^ rules::TRANSACTIONAL, ..header };
-        let (count, codec, producer) = rules::from_producer(&flipped, body_bytes)?;
-        if producer.is_none() {
-            let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
-            return Err(BatchError::Producer { id, epoch, sequence });
-        }
+        let (count, codec, producer) = rules::in_transaction(&header, body_bytes)?;
+        Ok(Self { any: AnyBatch { bytes, header, count, codec }, producer })
+    }
+
+    /// As [`Batch::parse`] or [`Batch::parse_transactional`], for a batch that a leader may have encrypted. Never use it
+    /// for the bytes of a client.
+    ///
+    /// # Errors
+    /// [`BatchError`] of the first broken rule.
+    pub fn parse_stored(
+        bytes: Bytes,
+        limits: BatchLimits,
+        is_transactional: bool,
+    ) -> Result<Self, BatchError> {
+        let (header, body_bytes) = intact(&bytes, limits)?;
+        let (plain, body_bytes) = rules::decrypted(&header, body_bytes)?;
+        let check = if is_transactional { rules::in_transaction } else { rules::from_producer };
+        let (count, codec, producer) = check(&plain, body_bytes)?;
         Ok(Self { any: AnyBatch { bytes, header, count, codec }, producer })
     }
 
@@ -462,8 +487,8 @@ impl Batch {
     /// Takes a batch of another log, whatever its records are. Only a log that continues the chain of the other one
     /// may append it, because no producer may send such a batch.
     #[must_use]
-    pub const fn copied(any: AnyBatch) -> Self {
-        Self { any, producer: None }
+    pub fn copied(batch: impl Into<StoredBatch>) -> Self {
+        Self { any: batch.into().0, producer: None }
     }
 
     /// The bytes that the chain covers: from byte 16 on. They are equal in every log that stores

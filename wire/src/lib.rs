@@ -13,6 +13,7 @@ mod enum_table;
 pub mod fields;
 pub mod ids;
 pub mod kafka;
+pub mod keys;
 pub mod lengths;
 pub mod limits;
 pub mod murmur2;

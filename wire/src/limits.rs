@@ -13,6 +13,8 @@ pub const MIB: usize = 1024 * KIB;
 pub const BATCH_BYTES_DEFAULT: usize = MIB;
 /// Largest batch that any configuration may allow.
 pub const BATCH_BYTES_CAP: usize = 16 * MIB;
+/// Largest batch in a log, where it may be encrypted.
+pub const STORED_BATCH_BYTES_MAX: usize = BATCH_BYTES_CAP + crate::batch::ENCRYPTION_BYTES;
 /// Largest raft entry: a batch with its log id, or a command of the meta group.
 pub const ENTRY_BYTES_MAX: usize = BATCH_BYTES_CAP + 64 * KIB;
 /// Largest raft message. Several small entries share one message. One entry of the largest size
@@ -27,12 +29,13 @@ pub const UNCOMMITTED_BYTES_MAX: usize = 64 * MIB;
 
 /// Largest bincode header of a native-protocol frame. The cluster's metadata needs the most.
 pub const PROTOCOL_HEADER_BYTES_MAX: usize = 4 * MIB;
-/// Largest payload of a native-protocol frame: one batch, or fetched batches back to back.
-pub const PROTOCOL_PAYLOAD_BYTES_MAX: usize = BATCH_BYTES_CAP;
+/// Largest payload of a native-protocol frame: one batch, or fetched batches back to back. A restore sends
+/// encrypted batches.
+pub const PROTOCOL_PAYLOAD_BYTES_MAX: usize = STORED_BATCH_BYTES_MAX;
 /// Largest native-protocol frame: both lengths, header and payload.
 pub const PROTOCOL_FRAME_BYTES_MAX: usize = 8 + PROTOCOL_HEADER_BYTES_MAX + PROTOCOL_PAYLOAD_BYTES_MAX;
 /// Largest answer to a fetch. One batch always fits, so a reader can always advance.
-pub const FETCH_BYTES_MAX: usize = PROTOCOL_PAYLOAD_BYTES_MAX;
+pub const FETCH_BYTES_MAX: usize = BATCH_BYTES_CAP;
 
 /// Largest request of a Kafka client by default, as in Kafka. A produce request may carry a batch for
 /// each of many partitions.
@@ -66,7 +69,7 @@ pub const CHANNEL_NAME_BYTES_MAX: usize = 249;
 pub const TEXT_BYTES_MAX: usize = 16 * KIB;
 
 const _: () = assert!(BATCH_BYTES_DEFAULT <= BATCH_BYTES_CAP, "the default batch exceeds the cap");
-const _: () = assert!(BATCH_BYTES_CAP < ENTRY_BYTES_MAX, "a batch must fit into an entry");
+const _: () = assert!(STORED_BATCH_BYTES_MAX < ENTRY_BYTES_MAX, "a batch must fit into an entry");
 const _: () = assert!(ENTRY_BYTES_MAX < MESSAGE_BYTES_MAX, "an entry must fit into a message");
 const _: () = assert!(MESSAGE_BYTES_MAX < PEER_FRAME_BYTES_MAX, "a message must fit into a peer frame");
 const _: () =
@@ -75,7 +78,8 @@ const _: () = assert!(
     ENTRY_BYTES_MAX <= UNCOMMITTED_BYTES_MAX,
     "the largest entry must fit into the uncommitted bytes"
 );
-const _: () = assert!(BATCH_BYTES_CAP <= PROTOCOL_PAYLOAD_BYTES_MAX, "a batch must fit into a request");
+const _: () =
+    assert!(STORED_BATCH_BYTES_MAX <= PROTOCOL_PAYLOAD_BYTES_MAX, "a batch must fit into a request");
 const _: () = assert!(BATCH_BYTES_CAP <= FETCH_BYTES_MAX, "a batch must fit into an answer");
 const _: () = assert!(BATCH_BYTES_CAP < KAFKA_FRAME_BYTES_MAX, "a batch must fit into a Kafka request");
 const _: () =

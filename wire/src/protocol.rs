@@ -35,6 +35,7 @@ mod failure;
 mod frame;
 mod health;
 mod hello;
+mod keys;
 mod mirror_jobs;
 mod mirrors;
 mod queues;
@@ -42,6 +43,7 @@ mod request;
 mod search;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod transactions;
 mod usage;
 
@@ -52,7 +54,7 @@ pub use answer::{
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
 pub use appends::{AppendRequest, AppendedPart, IdempotencyKey};
-pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, HOLD_MAX};
+pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, CopyKeysRequest, HOLD_MAX};
 pub use balance::{
     BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
     NodeLoad, PlannedMove, ReplicaProgress,
@@ -82,6 +84,9 @@ pub use health::{
     NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
+pub use keys::{
+    DeletedChannel, KeyAnswer, KeyProblems, KeyRequest, KeyStatus, MasterKeyUse, PlainChannel, PlainRange,
+};
 pub use mirror_jobs::{
     JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, TailDestination,
 };
@@ -103,8 +108,9 @@ pub use request::{
 pub use search::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan, ScanItem,
     Scanned, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest, SearchStart,
-    TokenError, UnavailablePartitions,
+    SearchTokenError, UnavailablePartitions,
 };
+pub use tokens::{Token, TokenError, TokenLogin};
 pub use transactions::{
     OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
     TransactionRequest, TransactionStatus, TransactionSummary,

@@ -110,6 +110,7 @@ impl Records {
 
     /// Like [`Records::of_at_most`], also for control batches.
     fn with_control(batch: &AnyBatch, bytes_max: usize) -> Result<Self, RecordsError> {
+        batch.check_plain()?;
         // Compaction may remove all records, and no codec accepts an empty input.
         let codec = if batch.count() == 0 { Codec::None } else { batch.codec() };
         let body = match codec {

@@ -34,6 +34,8 @@ fn gate() -> Vec<Step> {
         Step::new("tests", "test -- --skip exhaustive::"),
         Step::new("kafka", "kafka-clients --quick").needs(&[debian::PYTHON, debian::KCAT]),
         Step::new("cut-over", "mirror --quick").needs(PYTHON),
+        Step::task("tokens").needs(PYTHON),
+        Step::new("keys", "encryption --quick").needs(PYTHON),
         Step::task("disaster"),
     ]
 }
@@ -72,6 +74,8 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("stores").needs(&[debian::PYTHON, debian::NPM, debian::OPENSSL]),
         Step::task("schemas").needs(&[debian::PYTHON, debian::OPENSSL]),
         Step::task("certificates").needs(&[debian::PYTHON, debian::OPENSSL]),
+        Step::task("logins").needs(JAVA).needs(&[debian::NPM, debian::CHROMIUM]),
+        Step::new("encryption", format!("encryption --seed {seed}")).needs(PYTHON),
         Step::task("scale-out").needs(PYTHON),
         Step::task("three-machines").needs(NAMESPACES).needs(&[debian::KCAT]),
         Step::task("zones").needs(NAMESPACES).needs(&[debian::JDK]),
@@ -84,6 +88,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::new("http-retries", format!("http-retries --seed {seed}")).needs(PYTHON),
         Step::task("http-speed").needs(PYTHON),
         Step::task("search-speed").needs(&[debian::PYTHON, debian::KCAT]),
+        Step::task("encryption-speed").needs(&[debian::PYTHON, debian::KCAT]),
         Step::task("mirror-speed").needs(PYTHON),
         Step::task("request-cost").needs(&[debian::PYTHON, debian::VALGRIND]),
         Step::task("serial-share").needs(&[debian::PYTHON, debian::PERF]),

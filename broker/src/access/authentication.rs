@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::ClusterId;
@@ -111,7 +112,7 @@ impl<'a> Access<'a> {
     #[must_use]
     pub fn scram_keys(self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
         let catalogue = self.context.access_catalogue().ok()?;
-        keys_of(&catalogue, user, hash)
+        keys_of(self.context.attached().ok()?, &catalogue, user, hash)
     }
 
     /// The cluster to which the salts of all users belong, if there are any. Needs no permission, because a
@@ -125,11 +126,12 @@ impl<'a> Access<'a> {
     /// password. The connection must then end, because it may belong to somebody else than the user.
     #[must_use]
     pub fn login_ended(self, user: String, keys: ScramKeys) -> Later<()> {
-        let watched = self.context.attached().map(|handle| handle.watch_catalogue());
+        let watched = self.context.attached().map(|handle| (handle.clone(), handle.watch_catalogue()));
         Box::pin(async move {
-            let Ok(mut watched) = watched else { return };
-            let is_old =
-                |catalogue: &Arc<Catalogue>| keys_of(catalogue, &user, keys.hash).as_ref() != Some(&keys);
+            let Ok((node, mut watched)) = watched else { return };
+            let is_old = |catalogue: &Arc<Catalogue>| {
+                keys_of(&node, catalogue, &user, keys.hash).as_ref() != Some(&keys)
+            };
             if watched.wait_for(is_old).await.is_err() {
                 // The node stops, and ends all connections itself.
                 std::future::pending::<()>().await;
@@ -138,6 +140,10 @@ impl<'a> Access<'a> {
     }
 }
 
-fn keys_of(catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {
-    ScramKeys::of_user(catalogue.user(user)?, hash)
+fn keys_of(node: &NodeHandle, catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {
+    // A name without a user opens the keys of another one, so that the time tells nothing.
+    let (name, stored) =
+        catalogue.user(user).map(|keys| (user, keys)).or_else(|| catalogue.user_keys().next())?;
+    ScramKeys::of_user(&node.keyring().open_user(catalogue, name, stored).ok()?, hash)
+        .filter(|_| name == user)
 }

@@ -282,7 +282,7 @@ impl Meter {
     fn bucket(&self, direction: Direction, client_id: Option<&str>) -> Option<Arc<Bucket>> {
         let user = match self.context.principal.as_ref()? {
             Principal::Anonymous => ANONYMOUS,
-            Principal::Client(name) | Principal::User(name) => name.as_str(),
+            Principal::Client(name) | Principal::User(name) | Principal::Role(name) => name.as_str(),
         };
         let catalogue = self.context.handle()?.catalogue();
         self.shared.buckets.of(catalogue.quotas(), user, client_id, direction, self.now())

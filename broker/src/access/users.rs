@@ -5,10 +5,14 @@
 //! password, end.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tidelog_node::keys::KeysError;
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Refusal;
+use tidelog_state::versions::{DENIALS_VERSION, GENESIS_VERSION};
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess};
@@ -17,6 +21,9 @@ use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 use super::Access;
 use super::certificates::check_note;
 use crate::error::BrokerError;
+
+/// How long a change of a password waits for its key, while encryption is being enabled.
+const KEY_WAIT: Duration = Duration::from_secs(2);
 
 impl Access<'_> {
     /// Lists or changes users, permissions and quotas. Changes are durable on a quorum on return. Only the
@@ -54,9 +61,9 @@ impl Access<'_> {
             AccessRequest::AddUser { name, keys } => {
                 // A restore also brings the users whose salt one of Kafka's tools has chosen.
                 check_salt(&*self.context.confirmed_catalogue(Operation::Alter).await?, &name, &keys)?;
-                match self.context.open()?.catalogue().user(&name) {
-                    Some(known) if *known == *keys => return Ok(Answer::Done),
-                    Some(_) => return Err(BrokerError::UserExists { name }),
+                match self.has_password(&self.context.open()?.catalogue(), &name, &keys)? {
+                    Some(true) => return Ok(Answer::Done),
+                    Some(false) => return Err(BrokerError::UserExists { name }),
                     None => AccessChange::SetUser { name: named(name)?, keys: *keys },
                 }
             }
@@ -69,6 +76,8 @@ impl Access<'_> {
                 let _turn = self.revocation_turn().await?;
                 return self.propose_access(AccessChange::Reinstate { id }).await;
             }
+            AccessRequest::CheckToken(token) => return self.check_token(&token.0).await,
+            AccessRequest::TokenPrefix => return self.token_prefix(),
             AccessRequest::Revocations => return self.revocations().await,
             AccessRequest::Certificates => {
                 return Ok(Answer::Certificates(Box::new(self.certificate_status()?)));
@@ -78,8 +87,8 @@ impl Access<'_> {
                 return self.change_quota(*change, dry_run).await;
             }
             AccessRequest::Restore(item) => return Box::pin(self.restore_access(*item)).await,
-            AccessRequest::Allow(acl) => AccessChange::Allow(checked(acl)?),
-            AccessRequest::Withdraw(acl) => AccessChange::Withdraw(checked(acl)?),
+            AccessRequest::Allow(acl) => AccessChange::Allow(self.checked(acl).await?),
+            AccessRequest::Withdraw(acl) => AccessChange::Withdraw(self.checked(acl).await?),
         };
         self.context.check_cluster(Operation::Alter)?;
         self.propose_access(change).await
@@ -90,7 +99,7 @@ impl Access<'_> {
         let catalogue = self.context.confirmed_catalogue(Operation::Alter).await?;
         let mut turn = None;
         match &item {
-            ArchivedAccess::Rule(rule) => drop(checked(rule.clone())?),
+            ArchivedAccess::Rule(rule) => drop(self.checked(rule.clone()).await?),
             ArchivedAccess::Quota { entity, rates } => {
                 self.change_quota(QuotaChange::set(entity.clone(), *rates), true).await?;
             }
@@ -98,7 +107,7 @@ impl Access<'_> {
             ArchivedAccess::User { name, keys } => {
                 let name = named(name.clone())?;
                 check_salt(&catalogue, &name, keys)?;
-                if catalogue.user(&name).is_some_and(|known| known != keys) {
+                if self.has_password(&catalogue, &name, keys)? == Some(false) {
                     return Err(BrokerError::UserExists { name });
                 }
             }
@@ -114,7 +123,36 @@ impl Access<'_> {
         Ok(answer)
     }
 
-    pub(super) async fn propose_access(self, change: AccessChange) -> Result<Answer, BrokerError> {
+    /// Each node checks a rule itself: a leader of an older release could not even decode a denial.
+    async fn checked(self, rule: Acl) -> Result<Acl, BrokerError> {
+        rule.check().map_err(invalid)?;
+        let is_supported = rule.key().is_plain() || self.context.open()?.catalogue().knows_denials();
+        if !is_supported && !self.context.confirmed_catalogue(Operation::Alter).await?.knows_denials() {
+            return Err((&Refusal::UpgradeIncomplete {
+                supported: GENESIS_VERSION,
+                needed: DENIALS_VERSION,
+            })
+                .into());
+        }
+        Ok(rule)
+    }
+
+    /// Whether the user has these keys, if it exists. Different keys may have sealed the two.
+    fn has_password(
+        self,
+        catalogue: &Catalogue,
+        name: &str,
+        keys: &UserKeys,
+    ) -> Result<Option<bool>, BrokerError> {
+        let handle = self.context.attached()?;
+        let open =
+            |keys: &UserKeys| handle.keyring().open_user(catalogue, name, keys).map_err(KeysError::from);
+        let keys = open(keys)?;
+        Ok(catalogue.user(name).map(open).transpose()?.map(|known| known == keys))
+    }
+
+    pub(super) async fn propose_access(self, mut change: AccessChange) -> Result<Answer, BrokerError> {
+        Box::pin(self.context.attached()?.keyring().seal_access(&mut change, KEY_WAIT)).await?;
         self.context.commit_meta(MetaCommand::ChangeAccess(change)).await.map(|()| Answer::Done)
     }
 
@@ -173,14 +211,6 @@ fn check_salt(catalogue: &Catalogue, name: &str, keys: &UserKeys) -> Result<(), 
 /// A raft entry cannot hold a longer name.
 fn named(name: String) -> Result<String, BrokerError> {
     if Principal::is_name(&name) { Ok(name) } else { Err(invalid(InvalidAccess::Principal)) }
-}
-
-fn checked(acl: Acl) -> Result<Acl, BrokerError> {
-    match (acl.principal.is_valid_in_rule(), acl.resource.is_valid_in_rule()) {
-        (false, _) => Err(invalid(InvalidAccess::Principal)),
-        (true, false) => Err(invalid(InvalidAccess::Resource)),
-        (true, true) => Ok(acl),
-    }
 }
 
 fn invalid(error: InvalidAccess) -> BrokerError {

@@ -234,7 +234,7 @@ impl Channels<'_> {
         if Self::is_reserved_name(name) {
             return Err(BrokerError::ReservedName { name: name.to_owned() });
         }
-        if self.context.may(Operation::Create, ResourceKind::Cluster, "") {
+        if self.context.may_create(name) {
             return Ok(());
         }
         self.context.check_channel(Operation::Create, name)

@@ -2,8 +2,8 @@
 //!
 //! 1. The node itself and the principals in `access.admins` may do everything. A check of their calls
 //!    is one comparison, and one lookup if they have a certificate.
-//! 2. Everyone else needs a rule of the catalogue. The context of a connection keeps the rules of its
-//!    own principal ([`super::rules`]), and selects them again when the rules in the catalogue change.
+//! 2. Everyone else needs a rule of the catalogue that allows the call, and none that denies it. The context of a connection
+//!    keeps the rules for its principal, roles and address ([`super::rules`]), and selects them again when rules or roles change.
 //!    So a check allocates nothing, and stays fast with thousands of rules.
 //!
 //! Every public method that reads or changes data of the cluster begins with a check, so a front-end
@@ -32,13 +32,14 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, Principal, Resource, ResourceKind};
+use tidelog_wire::access::{Attributes, Effect, Operation, Principal, Resource, ResourceKind, Roles};
 use tidelog_wire::ids::{CertificateId, GroupId, LogId};
 
 use super::Context;
 use super::rules::Caller;
 use crate::error::{BrokerError, not_ready};
 use crate::fairness::{Budget, InUse, Share, Stored};
+use crate::place;
 
 impl Context {
     /// The client whose permissions limit the calls. `None` for the node itself and administrators.
@@ -47,6 +48,34 @@ impl Context {
             Caller::Limited { principal, .. } => Some(principal),
             Caller::Unlimited => None,
         }
+    }
+
+    /// Whether `access.admins` names this principal.
+    pub fn is_admin(&self, principal: &Principal) -> bool {
+        self.shared.admins.iter().any(|admin| admin.covers(principal))
+    }
+
+    /// The roles of the client. An administrator has none, because no rule concerns it.
+    pub fn roles(&self) -> Roles {
+        match &self.caller {
+            Caller::Limited { own, .. } => own.lock().attributes.roles.clone(),
+            Caller::Unlimited => Roles::new(),
+        }
+    }
+
+    /// Replaces the roles of the client, from its next check on. It keeps its locks, sessions and transactions.
+    pub fn set_roles(&self, roles: Roles) {
+        if let Caller::Limited { own, .. } = &self.caller {
+            own.lock().set_roles(roles);
+        }
+    }
+
+    /// The limited client, with as much of its roles and address as decides about the rules of `catalogue`.
+    pub(crate) fn client_in(&self, catalogue: &Catalogue) -> Option<(Principal, Attributes)> {
+        let Caller::Limited { principal, own } = &self.caller else { return None };
+        let mut own = own.lock();
+        own.follow(catalogue.acls(), principal);
+        Some((principal.clone(), own.decisive.clone()))
     }
 
     /// Takes `amount` of a budget for resources without an owner. Each counts for the clients with the permission `owning`
@@ -103,6 +132,34 @@ impl Context {
         self.allows(operation, kind, Some(name)).unwrap_or(false)
     }
 
+    /// Whether the client may create this channel. A rule for the cluster is enough, unless one for the channel denies it.
+    pub(crate) fn may_create(&self, name: &str) -> bool {
+        let (create, kind) = (Operation::Create, ResourceKind::Channel);
+        self.may(create, kind, name)
+            || self.may(create, ResourceKind::Cluster, "") && !self.is_denied(create, kind, name)
+    }
+
+    /// Whether a denial is among the rules that the last check has selected.
+    fn is_denied(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+        matches!(&self.caller, Caller::Limited { own, .. } if own.lock().deny(operation, kind, name))
+    }
+
+    /// As [`Context::may`], for a principal in whose name the node works while no client is there. A user without a password
+    /// may have any role, so each denial for a role counts.
+    pub(crate) fn may_unattended(&self, operation: Operation, channel: &str) -> bool {
+        let kind = ResourceKind::Channel;
+        let Ok(catalogue) = self.attached().map(|handle| handle.catalogue()) else { return false };
+        let may_have_roles =
+            matches!(self.limited_client(), Some(Principal::User(name)) if catalogue.user(name).is_none());
+        let is_denied = may_have_roles
+            && catalogue.acls().iter().any(|(key, listed)| {
+                matches!((key.effect, &key.principal, key.from), (Effect::Deny, Principal::Role(_), None))
+                    && key.resource.covers(kind, channel)
+                    && listed.contains(&operation)
+            });
+        !is_denied && self.may(operation, kind, channel)
+    }
+
     pub(crate) fn check_cluster(&self, operation: Operation) -> Result<(), BrokerError> {
         self.check(operation, ResourceKind::Cluster, "")
     }
@@ -115,8 +172,8 @@ impl Context {
     /// see it.
     ///
     /// This node may not know a new channel yet, and forgets deleted ones. A client with the permission
-    /// for any channel passes then, and learns the reason from the next step. For all others, such a log
-    /// does not differ from an existing one.
+    /// for any channel learns that: it must retry a new one, whose name the next step might already know. For all others,
+    /// such a log does not differ from an existing one.
     pub(crate) fn check_log(&self, operation: Operation, log: LogId) -> Result<(), BrokerError> {
         if matches!(self.caller, Caller::Unlimited) {
             return self.check_administrator(operation);
@@ -124,6 +181,9 @@ impl Context {
         let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
         let name = catalogue.name_of(log.generation);
         let allowed = self.allows(operation, kind, name)?;
+        if allowed && name.is_none() && !catalogue.was_minted(log.generation) {
+            return Err(place::unknown(&catalogue, log));
+        }
         self.deny_unless(allowed, operation, kind, name, || {
             match name.filter(|name| self.may(Operation::Describe, kind, name)) {
                 Some(name) => Resource { kind, name: name.to_owned() }.to_string(),
@@ -203,7 +263,8 @@ impl Context {
                 self.shared.counts.denied.inc();
                 let (principal, resource) = (principal.clone(), resource());
                 let named = name.map(|name| Resource { kind, name: name.to_owned() }.to_string());
-                self.log_denial(operation, named.as_ref().unwrap_or(&resource));
+                let is_denied = name.is_some_and(|name| self.is_denied(operation, kind, name));
+                self.log_denial(operation, named.as_ref().unwrap_or(&resource), is_denied);
                 Err(BrokerError::Denied { principal, operation, kind, resource })
             }
             Caller::Limited { .. } | Caller::Unlimited => Ok(()),

@@ -6,11 +6,16 @@ use tidelog_wire::access::Operation;
 use super::Context;
 
 impl Context {
-    /// Logs that the client lacks a permission.
-    pub(super) fn log_denial(&self, operation: Operation, resource: &str) {
+    /// Logs that the client lacks a permission. If a rule denies it, another allowance would not help.
+    pub(super) fn log_denial(&self, operation: Operation, resource: &str, is_denied: bool) {
+        let next = if is_denied {
+            "remove the denial that `tidelog acl list` shows"
+        } else {
+            "run `tidelog acl add`"
+        };
         self.log_refusal(&format!(
             "E2151 refused a request, because the client lacks the permission `{}` on {}: if it should have that, \
-             run `tidelog acl add`",
+             {next}",
             operation.name(),
             quoted(resource)
         ));

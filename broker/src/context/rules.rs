@@ -6,6 +6,8 @@
 //! - Prefixes of names, from rules such as `orders-*`, are in another set, without those that begin
 //!   with another one of the set. So the only one that can cover a name is the greatest one that is not
 //!   above the name. Proof: everything between a prefix and the name begins with that prefix.
+//! - Denials have sets of their own. An allowance that a denial covers as a whole is left out, so that it does not count as a
+//!   permission for "any channel".
 //!
 //! Not here: who is a principal, and what an operation needs ([`super::permissions`]).
 
@@ -14,7 +16,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
 use tidelog_state::access::Acls;
-use tidelog_wire::access::{Operation, Principal, ResourceKind};
+use tidelog_wire::access::{Attributes, Effect, Operation, Principal, ResourceKind, Roles};
 
 use crate::mutex::Mutex;
 
@@ -28,23 +30,28 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    pub(crate) fn new(principal: Principal, admins: &BTreeSet<Principal>) -> Self {
-        if admins.iter().any(|admin| admin.covers(&principal)) {
+    pub(crate) fn new(principal: Principal, attributes: Attributes, is_admin: bool) -> Self {
+        if is_admin {
             Self::Unlimited
         } else {
-            Self::Limited { principal, own: Mutex::default() }
+            Self::Limited { principal, own: Mutex::new(OwnRules { attributes, ..OwnRules::default() }) }
         }
     }
 }
 
-/// The rules for one principal.
+/// The rules for one client.
 #[derive(Debug, Default)]
 pub(crate) struct OwnRules {
+    pub(super) attributes: Attributes,
+    /// The part of `attributes` that selects the same rules. Empty unless one of them names a role or a range.
+    pub(super) decisive: Attributes,
     /// The rules from which they were selected. As long as this reference exists, a change of the
     /// rules creates a new value at another address.
     selected_from: Weak<Acls>,
     /// Where each operation is allowed.
     allowed: BTreeMap<(ResourceKind, Operation), Names>,
+    /// Where it is denied.
+    denied: BTreeMap<(ResourceKind, Operation), Names>,
 }
 
 /// Names of resources in rules.
@@ -56,10 +63,15 @@ struct Names {
 
 impl OwnRules {
     /// Selects the rules of `all` that hold for `principal`.
-    pub(crate) fn of(principal: &Principal, all: &Arc<Acls>) -> Self {
-        let mut own = Self::default();
+    pub(crate) fn of(principal: &Principal, attributes: Attributes, all: &Arc<Acls>) -> Self {
+        let mut own = Self { attributes, ..Self::default() };
         own.follow(all, principal);
         own
+    }
+
+    pub(super) fn set_roles(&mut self, roles: Roles) {
+        self.attributes.roles = roles;
+        self.selected_from = Weak::new();
     }
 
     /// Selects the rules again if `all` has changed.
@@ -67,24 +79,45 @@ impl OwnRules {
         if self.selected_from.as_ptr() == Arc::as_ptr(all) {
             return;
         }
-        let mut allowed: BTreeMap<_, Names> = BTreeMap::new();
-        for ((_, resource), granted) in all.iter().filter(|((rule, _), _)| rule.covers(principal)) {
-            let prefix = resource.name.strip_suffix('*');
-            let name: Arc<str> = prefix.unwrap_or(&resource.name).into();
-            for operation in Operation::ALL.into_iter().filter(|operation| operation.is_in(granted)) {
-                let names = allowed.entry((resource.kind, operation)).or_default();
+        *self = Self {
+            attributes: std::mem::take(&mut self.attributes),
+            selected_from: Arc::downgrade(all),
+            ..Self::default()
+        };
+        let Self { attributes, decisive, allowed, denied, .. } = self;
+        for (key, listed) in all.iter().filter(|(key, _)| key.holds_for(principal, attributes)) {
+            decisive.roles.extend(key.role_in(&attributes.roles).cloned());
+            decisive.address = decisive.address.or(key.from.and(attributes.address));
+            let prefix = key.resource.name.strip_suffix('*');
+            let name: Arc<str> = prefix.unwrap_or(&key.resource.name).into();
+            let table = if key.effect == Effect::Allow { &mut *allowed } else { &mut *denied };
+            for operation in Operation::ALL.into_iter().filter(|one| key.effect.reaches(listed, *one)) {
+                let names = table.entry((key.resource.kind, operation)).or_default();
                 let set = if prefix.is_some() { &mut names.prefixes } else { &mut names.whole };
                 set.insert(Arc::clone(&name));
             }
         }
-        allowed.values_mut().for_each(Names::drop_covered);
-        *self = Self { selected_from: Arc::downgrade(all), allowed };
+        allowed.values_mut().chain(denied.values_mut()).for_each(Names::drop_covered);
+        allowed.retain(|place, names| {
+            if let Some(denied) = denied.get(place) {
+                names.whole.retain(|name| !denied.cover(name));
+                names.prefixes.retain(|prefix| !denied.have_prefix_of(prefix));
+            }
+            !names.whole.is_empty() || !names.prefixes.is_empty()
+        });
     }
 
-    /// Whether a rule allows the operation on this resource, or without a `name`, on any of this kind.
+    /// Whether the rules allow the operation on this resource, or without a `name`, on any of this kind.
     pub(crate) fn allow(&self, operation: Operation, kind: ResourceKind, name: Option<&str>) -> bool {
         let names = self.allowed.get(&(kind, operation));
-        names.is_some_and(|names| name.is_none_or(|name| names.cover(name)))
+        names.is_some_and(|names| {
+            name.is_none_or(|name| names.cover(name) && !self.deny(operation, kind, name))
+        })
+    }
+
+    /// Whether a rule denies the operation on this resource.
+    pub(super) fn deny(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+        self.denied.get(&(kind, operation)).is_some_and(|names| names.cover(name))
     }
 }
 
@@ -103,9 +136,13 @@ impl Names {
     }
 
     fn cover(&self, name: &str) -> bool {
+        self.whole.contains(name) || self.have_prefix_of(name)
+    }
+
+    fn have_prefix_of(&self, name: &str) -> bool {
         let up_to_name = (Bound::Unbounded, Bound::Included(name));
         let nearest = self.prefixes.range::<str, _>(up_to_name).next_back();
-        self.whole.contains(name) || nearest.is_some_and(|prefix| name.starts_with(&**prefix))
+        nearest.is_some_and(|prefix| name.starts_with(&**prefix))
     }
 }
 
@@ -114,17 +151,22 @@ mod tests {
     use std::time::Duration;
 
     use proptest::prelude::*;
-    use tidelog_wire::access::Resource;
+    use tidelog_wire::access::{Resource, RuleKey};
 
     use super::*;
 
-    fn rules(names: &[String], operations: &str) -> OwnRules {
-        let anyone = Principal::User("*".to_owned());
-        let rule =
-            |name: &String| (anyone.clone(), Resource { kind: ResourceKind::Channel, name: name.clone() });
-        let granted = Operation::parse_list(operations).unwrap();
-        let all = names.iter().map(|name| (rule(name), granted.clone())).collect();
-        OwnRules::of(&Principal::User("alice".to_owned()), &Arc::new(all))
+    /// The rules of a user who may read the `allowed` channels, and not the `denied` ones.
+    fn rules(allowed: &[String], denied: &[String]) -> OwnRules {
+        let mut all = Acls::new();
+        for (effect, names) in [(Effect::Allow, allowed), (Effect::Deny, denied)] {
+            for name in names {
+                let resource = Resource { kind: ResourceKind::Channel, name: name.clone() };
+                let key =
+                    RuleKey { principal: Principal::User("*".to_owned()), resource, effect, from: None };
+                all.insert(key, [Operation::Read].into());
+            }
+        }
+        OwnRules::of(&Principal::User("alice".to_owned()), Attributes::default(), &Arc::new(all))
     }
 
     proptest! {
@@ -132,12 +174,16 @@ mod tests {
         #[test]
         fn the_sets_cover_what_the_rules_cover(
             names in proptest::collection::vec("[ab]{1,4}[*]?|[*]", 0..12),
+            denied in proptest::collection::vec("[ab]{1,4}[*]?", 0..6),
             name in "[ab]{1,6}",
         ) {
-            let own = rules(&names, "read");
+            let own = rules(&names, &denied);
             let kind = ResourceKind::Channel;
-            let expected = names.iter().any(|rule| Resource { kind, name: rule.clone() }.covers(kind, &name));
-            prop_assert_eq!(own.allow(Operation::Read, kind, Some(&name)), expected, "{:?} {}", names, name);
+            let cover = |all: &[String], name: &str| all.iter().any(|rule| Resource { kind, name: rule.clone() }.covers(kind, name));
+            prop_assert_eq!(own.allow(Operation::Read, kind, Some(&name)), cover(&names, &name) && !cover(&denied, &name));
+            prop_assert_eq!(own.allow(Operation::Describe, kind, Some(&name)), cover(&names, &name));
+            let has_any = names.iter().any(|rule| !cover(&denied, &rule.replace('*', "c")));
+            prop_assert_eq!(own.allow(Operation::Read, kind, None), has_any);
             prop_assert_eq!(own.allow(Operation::Describe, kind, None), !names.is_empty());
             prop_assert!(!own.allow(Operation::Write, kind, Some(&name)));
         }
@@ -148,7 +194,7 @@ mod tests {
     #[test]
     fn checks_stay_fast_with_thousands_of_rules() {
         let names: Vec<String> = (0..10_000).map(|number| format!("orders-{number:04}-*")).collect();
-        let own = rules(&names, "read");
+        let own = rules(&names, &[]);
         let started = tokio::time::Instant::now();
         for name in names.iter().cycle().take(200_000) {
             assert!(own.allow(Operation::Read, ResourceKind::Channel, Some(name)));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_state::channels::{CHANNELS_MAX, Channel};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, Principal};
+use tidelog_wire::access::Operation;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tidelog_wire::kafka::{
@@ -58,7 +58,8 @@ impl ConsumerGroups<'_> {
         if request.member_id.is_empty() && request.member_epoch == 0 {
             request.member_id = self.new_id(client.id)?;
         }
-        let mut heartbeat = heartbeat(&located.catalogue(), self.context.limited_client(), request)?;
+        let mut heartbeat = heartbeat(&located.catalogue(), request)?;
+        self.name_reader(located, &mut heartbeat)?;
         (heartbeat.client_id, heartbeat.client_host) = (client.id.to_owned(), client.host.to_owned());
         let mut bytes = heartbeat.names.as_ref().map_or(0, names_bytes);
         if bytes > 0 {
@@ -78,7 +79,8 @@ impl ConsumerGroups<'_> {
         for pattern in patterns_for(located, &heartbeat)? {
             let names = located.coordinator.patterns.matching(&pattern, &located.catalogue()).await?;
             if heartbeat.pattern.as_ref() == Some(&pattern) {
-                bytes += names.iter().map(String::len).sum::<usize>();
+                let roles = pattern.reader.iter().flat_map(|(_, attributes)| &attributes.roles);
+                bytes += names.iter().chain(roles).map(String::len).sum::<usize>();
             }
             heartbeat.matching.push((pattern, names));
         }
@@ -99,6 +101,22 @@ impl ConsumerGroups<'_> {
             return Err(ErrorCode::NOT_COORDINATOR);
         };
         Ok(answer(&located.catalogue(), heard.inspect_err(log)?))
+    }
+
+    /// Lets the member's pattern select for this client. A client sends its pattern only once, but its roles may change.
+    fn name_reader(self, located: Located<'_>, heartbeat: &mut Heartbeat) -> Result<(), ErrorCode> {
+        let reader = self.context.client_in(&located.catalogue());
+        if heartbeat.pattern.is_none() && reader.is_some() {
+            heartbeat.pattern = located.check(|group, _| {
+                let Group::Consumer(group) = group else { return Ok(None) };
+                let known = group.members.get(&heartbeat.sender.member_id).map(|member| &member.pattern);
+                Ok(known.filter(|known| !known.text.is_empty() && known.reader != reader).cloned())
+            })?;
+        }
+        if let Some(pattern) = &mut heartbeat.pattern {
+            pattern.reader = reader.filter(|_| !pattern.text.is_empty());
+        }
+        Ok(())
     }
 
     /// Describes a consumer protocol group with its members. `None` if it has no such members.
@@ -125,11 +143,7 @@ fn patterns_for(located: Located<'_>, heartbeat: &Heartbeat) -> Result<BTreeSet<
 }
 
 /// Checks the request, and names its partitions as this node does.
-fn heartbeat(
-    catalogue: &Catalogue,
-    reader: Option<&Principal>,
-    request: ConsumerGroupHeartbeatRequest,
-) -> Result<Heartbeat, ErrorCode> {
+fn heartbeat(catalogue: &Catalogue, request: ConsumerGroupHeartbeatRequest) -> Result<Heartbeat, ErrorCode> {
     // More topics cannot exist, and each name needs memory.
     let names = request.subscribed_topic_names;
     let count = names.as_ref().map_or(0, Vec::len);
@@ -160,7 +174,7 @@ fn heartbeat(
         epoch: request.member_epoch,
         rebalance_timeout: (request.rebalance_timeout_ms >= 0).then(|| millis(request.rebalance_timeout_ms)),
         names: names.map(|names| names.into_iter().collect()),
-        pattern: request.subscribed_topic_regex.map(|text| Pattern { text, reader: reader.cloned() }),
+        pattern: request.subscribed_topic_regex.map(|text| Pattern { text, reader: None }),
         assignor: assignor.transpose()?,
         owned: owned.map(Iterator::collect),
         ..Heartbeat::default()

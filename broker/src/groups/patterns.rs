@@ -15,7 +15,7 @@ use std::time::Duration;
 use regex_lite::{Regex, RegexBuilder};
 use tidelog_state::channels::ChannelState;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, Principal, ResourceKind};
+use tidelog_wire::access::{Attributes, Operation, Principal, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 
 use crate::context::rules::OwnRules;
@@ -40,7 +40,7 @@ pub(super) struct Pattern {
     /// A regular expression for whole names. Empty if the member has none.
     pub(super) text: String,
     /// Only topics that this client may read are selected. `None` if it may read all.
-    pub(super) reader: Option<Principal>,
+    pub(super) reader: Option<(Principal, Attributes)>,
 }
 
 /// The results for the patterns that members use.
@@ -132,10 +132,17 @@ pub fn compile_pattern(pattern: &str) -> Result<Regex, ErrorCode> {
 
 fn search(pattern: &Pattern, catalogue: &Catalogue) -> Result<BTreeSet<String>, ErrorCode> {
     let regex = compile_pattern(&pattern.text)?;
-    let rules = pattern.reader.as_ref().map(|reader| OwnRules::of(reader, catalogue.acls()));
+    let rules = pattern
+        .reader
+        .as_ref()
+        .map(|(reader, attributes)| OwnRules::of(reader, attributes.clone(), catalogue.acls()));
     let may_read = |name: &str| {
         let rules = rules.as_ref();
-        rules.is_none_or(|rules| rules.allow(Operation::Read, ResourceKind::Channel, Some(name)))
+        rules.is_none_or(|rules| {
+            [Operation::Read, Operation::Describe]
+                .into_iter()
+                .all(|one| rules.allow(one, ResourceKind::Channel, Some(name)))
+        })
     };
     let topics = catalogue.channels().filter(|channel| channel.state == ChannelState::Active);
     let names = topics.map(|channel| &channel.name);

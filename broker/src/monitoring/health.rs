@@ -32,8 +32,8 @@ use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Answer, BalanceConcerns, EventKind, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords,
-    Request, TransactionAnswer, TransactionRequest, UsageRequest,
+    Answer, BalanceConcerns, EventKind, FindingKind, Health, HealthRequest, KeyAnswer, KeyProblems,
+    KeyRequest, Level, NodeReport, OpenRecords, Request, TransactionAnswer, TransactionRequest, UsageRequest,
 };
 
 use super::Monitoring;
@@ -202,7 +202,8 @@ impl Monitoring<'_> {
         let ((time, reports), mirrors) =
             tokio::join!(Box::pin(own.settled_reports(handle)), Box::pin(own.survey_mirrors()));
         let leader = handle.leader(GroupId::META).filter(|leader| reports.contains_key(leader));
-        let (held, queues, concerns) = tokio::join!(
+        let (keys, held, queues, concerns) = tokio::join!(
+            Box::pin(own.key_problems(handle, &reports)),
             own.held_partitions(&reports),
             Box::pin(own.stuck_queues(&reports)),
             Box::pin(own.balance_concerns(leader)),
@@ -214,6 +215,7 @@ impl Monitoring<'_> {
         let (stamp, time_doubt) = (handle.append_time(), handle.time_doubt());
         let concerns = concerns.unwrap_or_default();
         let mut survey = Survey { held, queues, mirrors, concerns, directories, stamp, time_doubt, ..survey };
+        survey.keys = keys;
         survey.excuse_starts(&self.new_children(handle, &catalogue));
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {
@@ -293,6 +295,25 @@ impl Monitoring<'_> {
             self.context.attached().is_ok_and(|handle| handle.catalogue().share_groups().subscriptions() > 0);
         let answers = join_all(reports.keys().filter(|_| has_subscribed).map(ask)).await;
         queues::merged(answers.into_iter().flatten().flatten())
+    }
+
+    /// The problems with keys of the nodes that have reported. A cluster without master keys has none.
+    async fn key_problems(
+        self,
+        handle: &NodeHandle,
+        reports: &BTreeMap<NodeId, NodeReport>,
+    ) -> Vec<(NodeId, KeyProblems)> {
+        let ask = |node: NodeId| async move {
+            let asked = self.forwarder().send(node, Request::Keys(KeyRequest::Problems), Bytes::new());
+            match self.context.effects().timeout(REPORTS_MAX, asked).await {
+                Ok(Ok(Answer::Keys(KeyAnswer::Problems(problems)))) => Some((node, *problems)),
+                _ => None,
+            }
+        };
+        if handle.catalogue().master_key().is_none() && handle.keyring().master_keys().is_empty() {
+            return Vec::new();
+        }
+        join_all(reports.keys().copied().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Takes no turn of the forwarded requests, so that slow ones never make a node look silent.

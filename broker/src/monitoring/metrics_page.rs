@@ -90,6 +90,8 @@ impl Monitoring<'_> {
             "tidelog_certificate_expiry_timestamp_seconds" self.access().certificate_expires().map(seconds);
             /// Expiry of the certificate for Kafka clients, in seconds since 1970. Missing if it never expires.
             "tidelog_kafka_certificate_expiry_timestamp_seconds" self.access().kafka_certificate_expires().map(seconds);
+            /// 1 if the cluster encrypts new records.
+            "tidelog_encryption_enabled" handle.map(|handle| u64::from(handle.catalogue().master_key().is_some()));
             /// Size of raft log and segments on disk in bytes.
             "tidelog_disk_used_bytes" metrics.raft_log_bytes.get().saturating_add(metrics.segment_bytes.get());
             /// Groups whose leader this node knows.

@@ -121,6 +121,12 @@ impl<'a> WorkQueues<'a> {
                 .iter()
                 .try_for_each(|target| self.context.check_channel(Operation::Write, target))?;
             channels.clone().try_for_each(|channel| self.context.check_channel(Operation::Read, channel))?;
+            if let Some(target) =
+                settings.dead_letters.as_ref().filter(|_| self.named_principal(changes).is_none())
+            {
+                let reads = channels.clone().map(|channel| (Operation::Read, channel));
+                self.check_unattended(reads.chain([(Operation::Write, target)]))?;
+            }
         }
         let new_target = settings.dead_letters.as_ref().filter(|new| old_target.as_ref() != Some(*new));
         new_target.into_iter().try_for_each(|target| self.check_new_target(&catalogue, target))?;
@@ -129,15 +135,38 @@ impl<'a> WorkQueues<'a> {
         channels.try_for_each(|channel| check_channel(&catalogue, &settings, channel))
     }
 
+    /// The principal for whom an administrator lets the nodes write the letters.
+    fn named_principal(self, changes: &BTreeMap<String, Option<String>>) -> Option<String> {
+        let is_administrator = self.context.may(Operation::Alter, ResourceKind::Cluster, "");
+        changes.get(PRINCIPAL).cloned().flatten().filter(|name| is_administrator && !name.is_empty())
+    }
+
+    /// The nodes write letters without the client's token and connection. It learns now if they would have to wait for ever.
+    fn check_unattended<'b>(
+        self,
+        mut needed: impl Iterator<Item = (Operation, &'b String)>,
+    ) -> Result<(), BrokerError> {
+        let Some(client) = self.context.limited_client() else { return Ok(()) };
+        let actor = self.context.for_caller(Some(client.clone()), None, None);
+        let Some((operation, channel)) =
+            needed.find(|(operation, name)| !actor.may_unattended(*operation, name))
+        else {
+            return Ok(());
+        };
+        Err(invalid_request!(
+            "whether {client} may {} channel `{channel}` depends on its roles or its address, which the nodes do not know when \
+             they write dead letters: let an administrator set `{PRINCIPAL}` to a role or a user that may",
+            operation.name()
+        ))
+    }
+
     /// A dead-letter channel keeps its finished records. So only a client that could cause that in another way may choose one
     /// with `retention.finished`. A missing channel would get the defaults for its name.
     fn check_new_target(self, catalogue: &Catalogue, target: &str) -> Result<(), BrokerError> {
         let none = Settings::default();
         let own = place::live(catalogue, target).map_or(&none, |found| &found.settings);
-        let may = |operation| self.context.may(operation, ResourceKind::Channel, target);
-        let may_choose_settings = may(Operation::AlterConfigs)
-            || may(Operation::Create)
-            || self.context.may(Operation::Create, ResourceKind::Cluster, "");
+        let may_choose_settings = self.context.may(Operation::AlterConfigs, ResourceKind::Channel, target)
+            || self.context.may_create(target);
         if may_choose_settings || !catalogue.settings_with(target, own).removes_finished() {
             return Ok(());
         }
@@ -198,10 +227,7 @@ impl<'a> WorkQueues<'a> {
         let before = self.context.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
         if moves_letters(&changes) {
-            let is_administrator = self.context.may(Operation::Alter, ResourceKind::Cluster, "");
-            let named =
-                changes.remove(PRINCIPAL).flatten().filter(|name| is_administrator && !name.is_empty());
-            let principal = named.or_else(|| self.context.principal.as_ref().map(ToString::to_string));
+            let principal = self.named_principal(&changes).or_else(|| self.context.actor());
             // A batch for the old channel may still wait, and needs a principal.
             let had_target = settings_of(&before, group).dead_letters.is_some();
             let keeps_target = changes

@@ -21,6 +21,7 @@ use tidelog_wire::protocol::{
 use tokio::sync::oneshot;
 
 use super::jobs::{Acknowledging, Answering, Job};
+use super::letters::reports;
 use super::settings::ShareSettings;
 use super::workers::Worker;
 use super::{QueueLocation, WorkQueues};
@@ -84,7 +85,9 @@ impl<'a> WorkQueues<'a> {
     ) -> Later<Result<(), BrokerError>> {
         let mut pending = self.pending();
         let result = self.acknowledge_with_take(group, worker, log, ranges, &mut pending);
-        let report = report.map(|report| Box::new(report.shortened()));
+        let report = report
+            .zip(self.context.attached().ok())
+            .map(|(report, node)| Box::new(reports::stored(node, log, report)));
         pending.waiting.values_mut().for_each(|(_, job)| job.report.clone_from(&report));
         result
     }

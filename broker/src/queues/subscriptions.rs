@@ -292,6 +292,9 @@ impl WorkQueues<'_> {
             return Err(invalid_request!("the queue counts more records than it has reached"));
         }
         change.progress.tenant = tenant_of(&catalogue, key);
+        for report in change.reports.values_mut() {
+            *report = super::letters::reports::restored(handle, log, report.clone());
+        }
         let command = Command::Queues(QueueCommand::Restore { key, change });
         match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => {

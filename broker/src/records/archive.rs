@@ -83,7 +83,7 @@ impl Records<'_> {
                 None => archive.newest_record(log, offsets).await,
             }
         };
-        self.ask_archive(reader, self.context.deadline(), question).await
+        self.ask_archive(&self.with_keys(reader.clone())?, self.context.deadline(), question).await
     }
 
     /// Reads records that only the archive has, after those on this node. `reserve` gets the bytes that the response could
@@ -116,7 +116,7 @@ impl Records<'_> {
             let (log, from) = (part.log, part.next);
             let answer = tokio::select! {
                 biased;
-                answer = self.read_archive(&part.reader, from, left.max(1), until) => answer,
+                answer = self.read_archived_records(&part.reader, from, left.max(1), until) => answer,
                 () = &mut advanced_here, if gathering.bytes == 0 => {
                     gathering.full = false;
                     break;

@@ -5,9 +5,11 @@ use std::pin::pin;
 use futures_util::FutureExt as _;
 use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead, ObjectError};
 use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_wire::batch::is_encrypted;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::Records;
+use super::decryption::decrypt;
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 
@@ -32,6 +34,23 @@ impl Records<'_> {
             })
         };
         self.ask_archive(reader, until, read).await
+    }
+
+    /// As [`Records::read_archive`], and decrypts the batches.
+    pub(super) async fn read_archived_records(
+        self,
+        reader: &LogReader,
+        from: Offset,
+        bytes_max: usize,
+        until: Deadline,
+    ) -> Result<ArchivedRead, BrokerError> {
+        let (log, mut read) = (reader.log(), self.read_archive(reader, from, bytes_max, until).await?);
+        if !read.batches.iter().any(|batch| is_encrypted(batch)) {
+            return Ok(read);
+        }
+        let keys = self.context.attached()?.keyring().keys(log.generation);
+        self.read_log(log, move || decrypt(log, || keys, &mut read.batches, &mut read.next).map(|()| read))
+            .await
     }
 
     /// Asks the archive for records before those of `reader`, on a thread that may block. A silent store may keep all turns.
@@ -114,7 +133,9 @@ const fn is_absent(error: &ArchiveError) -> bool {
 }
 
 fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
-    if error.is_worth_a_retry() {
+    if let ArchiveError::Key { offset, source } = error {
+        BrokerError::of_read(log, ReadError::Key { log, offset: *offset, source: source.clone() })
+    } else if error.is_worth_a_retry() {
         not_ready!("the archive of log {log} ({error})")
     } else if is_absent(error) {
         BrokerError::NotArchived { reason: error.to_string() }

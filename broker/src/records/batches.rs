@@ -5,7 +5,7 @@
 //!    request of a connection. So batches keep their order.
 //! 2. [`validated`] applies the settings of the channel, right before the proposal.
 //!
-//! A batch that passes is stored byte for byte. Only its largest time may be corrected.
+//! A batch that passes is served byte for byte. Only its largest time may be corrected.
 //!
 //! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
 //! Principals and their requests take turns, so nobody keeps a thread for itself. What a request has not
@@ -100,6 +100,10 @@ impl Checked {
     #[must_use]
     pub fn skipped() -> Self {
         Self(Err(not_ready!("the verification of batches")))
+    }
+
+    pub(super) const fn refused(error: BrokerError) -> Self {
+        Self(Err(error))
     }
 
     /// The producer and the number of records of a valid batch that belongs to a transaction.
@@ -219,8 +223,8 @@ fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Che
     done
 }
 
-/// Checks that a channel with `settings` may store the batch. Returns the batch and its number of
-/// records. `bytes_max` is the limit of a channel that has none of its own.
+/// Checks that a channel with `settings` may store the batch.
+/// `bytes_max` is the limit of a channel that has none of its own.
 ///
 /// The records get the time `append_time` if the channel asks for that. This changes the batch.
 pub(super) fn validated(
@@ -228,7 +232,7 @@ pub(super) fn validated(
     batch_bytes_max: usize,
     settings: &EffectiveSettings<'_>,
     append_time: TimestampMs,
-) -> Result<(Bytes, u64), BrokerError> {
+) -> Result<Batch, BrokerError> {
     let (mut batch, Summary { earliest, latest, keyless, latest_delivery, malformed_delivery, .. }) =
         *checked.0?;
     batch.header().total_bytes(BatchLimits { batch_bytes_max }).map_err(refusal)?;
@@ -251,8 +255,7 @@ pub(super) fn validated(
             batch = batch.with_max_timestamp(latest);
         }
     }
-    let records = u64::from(batch.count());
-    Ok((batch.into_bytes(), records))
+    Ok(batch)
 }
 
 /// Refuses a delivery time that is malformed, or so late that retention would remove its record first.
@@ -291,15 +294,14 @@ fn check_time(
     }
 }
 
-/// Returns a batch unchanged, with its number of records.
-pub(super) fn unchanged(checked: Checked) -> Result<(Bytes, u64), BrokerError> {
+/// Returns a batch unchanged.
+pub(super) fn unchanged(checked: Checked) -> Result<Batch, BrokerError> {
     let (batch, _) = *checked.0?;
-    let records = u64::from(batch.count());
-    Ok((batch.into_bytes(), records))
+    Ok(batch)
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other fault names the rule that it breaks")]
-fn refusal(error: BatchError) -> BrokerError {
+pub(super) fn refusal(error: BatchError) -> BrokerError {
     match error {
         BatchError::TooLarge { bytes, max } => {
             BrokerError::BatchTooLarge { bytes: wide(bytes), max: wide(max) }

@@ -9,6 +9,7 @@
 //! | an import | hold | `alter-configs` on the channel for what only a setting could cause: times that the node has not stamped |
 //! | | | `alter` on the cluster for what can stop readers: transactions, and header keys that are no text |
 //! | | | the same for gaps: no node can verify the chain that such a batch names, and other copies rely on it |
+//! | | | the same for every copy into an encrypted channel (`super::copy_keys`) |
 //! | dead letters | hold, but not that of size if their principal could raise it | the queue checks those of its principal |
 //! | a restore | do not hold, because the source has acknowledged the records | `alter` on the cluster |
 //!
@@ -22,15 +23,16 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tidelog_state::channels::settings::{EffectiveSettings, Setting};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 
 use super::Records;
 use super::batches::{Checked, unchanged, validated};
+use super::encryption::Encryptor;
 use crate::error::BrokerError;
 use crate::place;
 
@@ -56,9 +58,17 @@ pub(super) enum BatchSource {
 pub(super) struct Destination {
     pub(super) group: GroupId,
     pub(super) append_time: TimestampMs,
+    pub(super) encryptor: Encryptor,
     catalogue: Arc<Catalogue>,
     /// One of the logs.
     log: LogId,
+}
+
+impl Destination {
+    pub(super) fn stamps_append_time(&self) -> bool {
+        let channel = self.catalogue.channel_of(self.log.generation);
+        channel.is_some_and(|channel| self.catalogue.settings(channel).stamps_append_time())
+    }
 }
 
 impl Records<'_> {
@@ -68,16 +78,17 @@ impl Records<'_> {
         self.context.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
         let group = self.context.led_group(handle, log)?;
-        Ok(Destination { group, append_time: handle.stamp(group)?, catalogue: handle.catalogue(), log })
+        let (append_time, encryptor) = (handle.stamp(group)?, self.encryptor(log)?);
+        Ok(Destination { group, append_time, encryptor, catalogue: handle.catalogue(), log })
     }
 
-    /// Checks that the channel may store `batch`. Returns its bytes, and its number of records.
+    /// Checks that the channel may store `batch`. Returns it with its final header, not yet encrypted.
     pub(super) fn permitted(
         self,
         &Destination { append_time, ref catalogue, log, .. }: &Destination,
         batch: Checked,
         source: BatchSource,
-    ) -> Result<(Bytes, u64), BrokerError> {
+    ) -> Result<Batch, BrokerError> {
         let is_administrator = || self.context.may(Operation::Alter, ResourceKind::Cluster, "");
         match source {
             BatchSource::Repeatable => place::check_not_mirrored(catalogue, log.generation)?,

@@ -6,13 +6,19 @@ use tidelog_state::command::Command;
 use tidelog_state::mirrors::Fetched;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::access::{Operation, Principal};
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::wide;
+use tidelog_wire::limits::KIB;
 use tidelog_wire::protocol::Traffic;
 
 use super::Records;
+use super::batches::refusal;
 use super::budget::Progress;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
+
+/// More bytes are encrypted on another thread. They may be thousands of batches, each with its own key.
+const INLINE_BYTES_MAX: usize = 16 * KIB;
 
 impl Records<'_> {
     /// Waits for the share of `mirror`, proposes `batches` with so many `records`, and returns the outcome. No limit of
@@ -31,6 +37,7 @@ impl Records<'_> {
         // As a wide request, it waits for space instead of being refused.
         let (tenant, mut progress) = (self.shared.serve(&tenant), Progress::new(usize::MAX, false));
         let has_space = tenant.wait_for_space(&mut progress, bytes, self.context.deadline()).await;
+        let batches = if has_space { Box::pin(self.encrypt_copies(log, batches)).await? } else { batches };
         if Some(fetched.start) > handle.log_start(log) {
             handle.wait_for_trim(log, fetched.start).await;
         }
@@ -48,5 +55,25 @@ impl Records<'_> {
             self.shared.traffic.count(log.generation, traffic);
         }
         Ok(outcome)
+    }
+
+    /// The batches as `log` stores them. If its key changes meanwhile, apply refuses them, and the mirror fetches again.
+    async fn encrypt_copies(self, log: LogId, mut batches: Bytes) -> Result<Bytes, BrokerError> {
+        let encryptor = self.encryptor(log)?;
+        if encryptor.key().is_none() {
+            return Ok(batches);
+        }
+        let is_small = batches.len() <= INLINE_BYTES_MAX;
+        let encrypting = async move {
+            let mut stored = Vec::new();
+            while let Some(batch) = AnyBatch::take_first(&mut batches, BatchLimits::CAP).map_err(refusal)? {
+                stored.push(encryptor.encrypt(&batch)?);
+            }
+            Ok::<_, BrokerError>(Bytes::from(stored.concat()))
+        };
+        if is_small {
+            return encrypting.await;
+        }
+        self.context.effects().blocking(encrypting).await.map_err(|_| not_ready!("log {log}"))?
     }
 }

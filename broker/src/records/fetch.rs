@@ -1,4 +1,4 @@
-//! Fetch: committed batches of one or several logs, as they are on disk.
+//! Fetch: committed batches of one or several logs, as their producers sent them.
 //!
 //! - The response has whole batches only. The first one may exceed every limit, so that a client
 //!   with small limits still advances.
@@ -40,13 +40,14 @@ use tokio::sync::Notify;
 
 use super::Records;
 use super::committed::{Hidden, Isolation};
+use super::decryption::decrypt;
 use crate::effects::{Deadline, Later};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// The largest batch with Kafka's defaults. It is also the most that a fetch holds while it waits.
 pub(crate) const USUAL_BATCH_BYTES: usize = (1 << 20) + (4 << 10);
-/// Most reads at a time whose reservation may be too small for their first batch.
+/// Most reads at a time whose reservation may be too small: for their first batch, or for ciphertext beside the records.
 pub(super) const UNRESERVED_READS_MAX: usize = 8;
 /// Time in which the cache of the archive answers.
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
@@ -185,8 +186,11 @@ impl Records<'_> {
         for request in requests {
             parts.push(self.part(request, &mut checks).await);
         }
-        let mut fetched = self.gather(parts, limits, budget).await;
+        let (mut fetched, mut confirmed_by) = (self.gather(parts, limits, budget).await, None);
         for (&LogFetch { log, .. }, result) in requests.iter().zip(&mut fetched) {
+            if let Err(error) = result {
+                self.confirm_undecryptable(error, &mut confirmed_by).await;
+            }
             // The deletion of its channel may have closed or removed the log before this task saw the catalogue.
             if matches!(result, Err(BrokerError::NotReady { .. }))
                 && let Err(gone) = place::group_of(&handle.catalogue(), log)
@@ -447,23 +451,29 @@ impl Records<'_> {
 
     /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the newest batches of a
     /// few logs from the page cache, and one task reads all the rest. That task takes a turn unless a whole batch
-    /// `is_reserved`.
+    /// `is_reserved`, and the cluster does not encrypt.
     async fn read_local(self, mut gathering: Gathering, is_reserved: bool) -> Gathering {
         let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
-        if count <= CACHED_LOGS_MAX && gathering.read(|log, from, bytes| log.read_cached(from, bytes).map(Ok))
+        let node = match self.context.attached() {
+            Ok(node) => node,
+            Err(error) => return gathering.give_up(&error),
+        };
+        if count <= CACHED_LOGS_MAX
+            && gathering.read(node, |log, from, bytes| log.read_cached(from, bytes).map(Ok))
         {
             return gathering;
         }
-        let turn = if is_reserved {
+        let turn = if is_reserved && !self.encrypts() {
             None
         } else {
             let turn = self.context.turn(&self.shared.unreserved_reads, self.context.deadline()).await;
             let Some(turn) = turn else { return gathering.give_up(&not_ready!("memory for the response")) };
             Some(turn)
         };
+        let node = node.clone();
         let reading = async move {
             let _turn = turn;
-            gathering.read(|log, from, bytes| Some(log.read(from, bytes)));
+            gathering.read(&node, |log, from, bytes| Some(log.read(from, bytes)));
             gathering
         };
         self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
@@ -568,6 +578,7 @@ impl Gathering {
     /// Continues each log with `read`. Returns `false` at the first one for which that has no result.
     fn read(
         &mut self,
+        node: &NodeHandle,
         read: impl Fn(&LogReader, Offset, usize) -> Option<Result<ReadBatches, ReadError>>,
     ) -> bool {
         for slot in &mut self.parts {
@@ -579,6 +590,10 @@ impl Gathering {
             }
             let was_behind = part.is_behind();
             let Some(read) = read(&part.visible, part.next, left) else { return false };
+            let keys = || node.keyring().keys(part.log.generation);
+            let read = read.and_then(|mut read| {
+                decrypt(part.log, keys, &mut read.batches, &mut read.next).map(|()| read)
+            });
             match part.accept(read, was_behind, left, self.bytes == 0) {
                 Ok((read, fits)) => {
                     self.bytes += read;

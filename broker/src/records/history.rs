@@ -32,8 +32,21 @@ impl Records<'_> {
         self.find_record(log, true, None).await
     }
 
-    /// Searches the archived records and those on this node, for `time` or else for the largest time.
     async fn find_record(
+        self,
+        log: LogId,
+        any_replica: bool,
+        time: Option<TimestampMs>,
+    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
+        let mut found = self.search_times(log, any_replica, time).await;
+        if let Err(error) = &mut found {
+            self.confirm_undecryptable(error, &mut None).await;
+        }
+        found
+    }
+
+    /// Searches the archived records and those on this node, for `time` or else for the largest time.
+    async fn search_times(
         self,
         log: LogId,
         any_replica: bool,
@@ -116,7 +129,7 @@ impl Records<'_> {
         look_up: impl FnOnce(&LogReader) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, BrokerError> {
         self.context.check_log(Operation::Describe, log)?;
-        let (reader, _) = self.context.reader(log, any_replica).await?;
+        let reader = self.with_keys(self.context.reader(log, any_replica).await?.0)?;
         let turn = self.context.turn(&self.shared.time_lookups, self.context.deadline()).await;
         let turn = turn.ok_or_else(|| not_ready!("a lookup in the log"))?;
         self.read_log(log, move || {

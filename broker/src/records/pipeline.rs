@@ -286,12 +286,10 @@ impl ProducePipeline {
                         (checked.as_ref().map(Checked::len), checked.unwrap_or_else(Checked::skipped));
                     let key = self.key.map(Box::new);
                     let append = Append {
-                        log,
                         group: Some(group),
-                        batch,
-                        resuming: None,
                         permit: permit.clone(),
                         key,
+                        ..Append::single(log, batch)
                     };
                     runs.add(&progress, pending.len(), group, append, bytes);
                     (Some(group), permit, None)
@@ -302,7 +300,11 @@ impl ProducePipeline {
             pending.push(Pending { records: batch.records, attempt, group, permit, produced });
         }
         let mut in_flight = Vec::with_capacity(runs.all.len());
-        for run in runs.all {
+        let to_encrypt = records.encrypts().then(|| runs.all.iter().filter_map(|run| run.bytes).sum());
+        for mut run in runs.all {
+            if let Some(bytes) = to_encrypt {
+                records.prepare_encryption(&mut run.appends, bytes, deadline).await;
+            }
             in_flight.push(self.propose(&mut progress, run, deadline).await);
         }
         let protocol = transaction.map(|transaction| transaction.protocol);
@@ -472,6 +474,11 @@ impl ProducePipeline {
         for (place, result) in places.iter().zip(results) {
             if let Some(batch) = batches.get_mut(*place) {
                 batch.produced.result = result;
+                if let Produced { log: Some(log), result: Some(result @ Err(_)), .. } = &mut batch.produced {
+                    let transaction =
+                        batch.group.zip(batch.permit.as_ref().map(|permit| &permit.transaction));
+                    self.records().confirm_plain_attempt(*log, &batch.records, transaction, result);
+                }
             }
         }
         places
@@ -515,7 +522,7 @@ impl ProducePipeline {
         let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;
         let bytes = Some(checked.len());
         let (group, permit) = (batch.group, batch.permit.take());
-        let appends = vec![Append { log, group, batch: checked, resuming, permit, key: None }];
+        let appends = vec![Append { group, resuming, permit, ..Append::single(log, checked) }];
         Some(self.propose(progress, Run { places: vec![place], appends, bytes }, deadline).await)
     }
 }

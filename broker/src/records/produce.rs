@@ -15,7 +15,7 @@ use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::Permit;
 use tidelog_state::versions::{OWNERS_VERSION, expects_owners};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::batch::{BatchHeader, plain_len};
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Answer, IdempotencyKey, Request, Traffic};
@@ -24,6 +24,7 @@ use super::Records;
 use super::batches::Checked;
 use super::budget::Progress;
 use super::checks::{BatchSource, Destination};
+use super::encryption::Encrypted;
 use crate::context::Statuses;
 use crate::effects::{Deadline, Effects, Later};
 use crate::error::{BrokerError, invalid_request, not_ready};
@@ -69,9 +70,21 @@ impl Records<'_> {
     /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
     /// nothing was appended.
     pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
-        let append =
-            Append { log, group: None, batch: batch.into(), resuming: None, permit: None, key: None };
-        self.acknowledge(self.submit_run(&mut Progress::single(), [append]))
+        self.acknowledge(self.submit_run(&mut Progress::single(), [Append::single(log, batch.into())]))
+    }
+
+    /// As [`Records::produce`] in a cluster that encrypts, for a batch that is not verified yet.
+    async fn produce_encrypted(self, log: LogId, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
+        let checked = self.check_batches(vec![batch.clone()]).await.pop().unwrap_or_else(Checked::skipped);
+        let mut run = [Append::single(log, checked)];
+        self.prepare_encryption(&mut run, batch.len(), self.context.deadline()).await;
+        let (result, handle) =
+            (self.acknowledge(self.submit_run(&mut Progress::single(), run)), self.to_handle());
+        Box::pin(async move {
+            let mut result = result.await;
+            handle.records().confirm_plain_attempt(log, &batch, None, &mut result);
+            result
+        })
     }
 
     /// Verifies and proposes the batch of a native `Produce`, `Import` or `Copy`. Complete each call before the next one.
@@ -79,6 +92,9 @@ impl Records<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no batch")]
     pub async fn append(self, request: &Request, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
         match *request {
+            Request::Produce { log } if self.encrypts() && self.takes_batches(log) => {
+                Box::pin(self.produce_encrypted(log, batch)).await
+            }
             Request::Produce { log } => {
                 let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
                 self.produce(log, self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped))
@@ -89,13 +105,9 @@ impl Records<'_> {
                     Request::Copy { .. } => BatchSource::Restore { has_gaps },
                     _ => BatchSource::Import { has_gaps },
                 };
-                let batch = if self.takes_batches(log) {
-                    self.check_copy(batch, has_gaps).await
-                } else {
-                    Checked::skipped()
-                };
+                let batch = Box::pin(self.check_stored_copy(log, batch, source)).await;
                 self.acknowledge(self.submit(&mut Progress::single(), [(log, batch)], |to, log, batch| {
-                    let (batch, records) = self.permitted(to, batch, source)?;
+                    let (batch, records) = self.stored_copy(to, batch, source, has_gaps)?;
                     Ok((
                         Command::Copy { log, append_time: to.append_time, base, chain, after, batch },
                         records,
@@ -149,6 +161,11 @@ impl Records<'_> {
         if matches!(outcome, Ok(Outcome::Refused(Refusal::Mode { .. }))) {
             place::check_writable(&self.context.attached()?.catalogue(), log.generation)?;
             return Err(not_ready!("log {log}, which is just becoming writable or read-only,"));
+        }
+        if matches!(outcome, Ok(Outcome::Refused(Refusal::StaleKey { .. }))) {
+            // After this error, the node repeats the batch of a client that cannot retry.
+            let group = self.context.led_group(self.context.attached()?, log)?;
+            return Err(ProposeError::NotReady { group }.into());
         }
         let result = outcome.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
         #[cfg(feature = "traces")]
@@ -209,12 +226,14 @@ impl Records<'_> {
         appends: impl IntoIterator<Item = Append>,
     ) -> Submitted {
         let appends = appends.into_iter().map(|append| (append.log, append));
-        self.submit(progress, appends, |to, log, Append { group, batch, resuming, permit, key, .. }| {
+        self.submit(progress, appends, |to, log, append| {
+            let Append { group, batch, resuming, permit, key, encrypted, .. } = append;
             if group.is_some_and(|group| group != to.group) {
                 return Err(ProposeError::NoLeader { group: to.group }.into());
             }
             let source = if key.is_some() { BatchSource::Repeatable } else { BatchSource::Producer };
-            let (batch, records) = self.permitted(to, batch, source)?;
+            let batch = self.permitted(to, batch, source)?;
+            let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, encrypted)?);
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
             if let Some(key) = key {
                 return Ok((Command::AppendOnce { log, append_time, owner, key: *key, batch }, records));
@@ -268,7 +287,7 @@ impl Records<'_> {
         let mut commands = Vec::with_capacity(run.size_hint().0);
         let check = |(log, batch)| {
             let (command, records) = command(&to, log, batch)?;
-            let bytes = command.batch().map_or(0, |(_, batch)| batch.len());
+            let bytes = command.batch().map_or(0, |(_, batch)| plain_len(batch));
             commands.push(command);
             Ok(Proposed { log, records, bytes })
         };
@@ -311,7 +330,8 @@ impl Records<'_> {
             progress.admission = Admission::FreesSpace;
         }
         let submitted = self.submit(&mut progress, [(log, batch)], |to, log, batch| {
-            let (batch, records) = self.permitted(to, batch, BatchSource::Letters { exceeds_limit })?;
+            let batch = self.permitted(to, batch, BatchSource::Letters { exceeds_limit })?;
+            let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, None)?);
             let (append_time, owner) = (to.append_time, self.context.owner);
             Ok((Command::AppendAs { log, append_time, owner, resumes: None, batch }, records))
         });
@@ -336,6 +356,15 @@ pub(super) struct Append {
     pub(super) permit: Option<Box<Permit>>,
     /// That of its request. Such a batch has no producer.
     pub(super) key: Option<Box<IdempotencyKey>>,
+    /// From [`Records::prepare_encryption`].
+    pub(super) encrypted: Option<Box<Encrypted>>,
+}
+
+impl Append {
+    /// A batch that needs nothing besides its log.
+    pub(super) const fn single(log: LogId, batch: Checked) -> Self {
+        Self { log, group: None, batch, resuming: None, permit: None, key: None, encrypted: None }
+    }
 }
 
 /// A run whose batches are proposed or refused.

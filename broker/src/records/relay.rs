@@ -39,6 +39,7 @@ const OPEN_MAX: usize = 8;
 /// The batch for a partition. An empty one reserves the idempotency key there.
 pub(super) type Part = (Partition, Bytes);
 pub(super) type PartResult = Result<AppendedPart, ErrorReply>;
+type Proposed = Result<AppendedPart, BrokerError>;
 
 /// The turns for messages to each member.
 #[derive(Debug, Default)]
@@ -159,13 +160,58 @@ impl Records<'_> {
     ) -> Result<Vec<PartResult>, BrokerError> {
         let first = LogId { generation, partition: Partition(0) };
         self.context.check_log(Operation::Write, first)?;
+        let stored = match key {
+            Some(key) => Some(self.stored_key(first, key).await?),
+            None => None,
+        };
+        let mut results = self.propose_parts(first, stored, parts).await?;
+        let is_reused = |result: &Proposed| matches!(result, Err(BrokerError::KeyReused { .. }));
+        if let Some(key) = key.filter(|_| results.iter().any(is_reused)) {
+            Box::pin(self.repeat_as_first_attempt(first, key, parts, &mut results)).await;
+        }
+        Ok(results.into_iter().map(|result| result.map_err(|error| error.reply())).collect())
+    }
+
+    /// If encryption was enabled between two attempts, a log has the plain hash of the request and gets the keyed one. With a leader
+    /// that lags, it is the reverse. Repeats such parts with the hash that their log has, which reveals nothing new.
+    async fn repeat_as_first_attempt(
+        self,
+        first: LogId,
+        key: IdempotencyKey,
+        parts: &[Part],
+        results: &mut [Proposed],
+    ) {
+        self.context.catch_up_catalogue().await;
+        let keyed = self.stored_key(first, key).await.unwrap_or(key);
+        for key in [key, keyed] {
+            let refusal = Err(BrokerError::KeyReused { content: key.content });
+            let refused =
+                parts.iter().cloned().zip(results.iter_mut()).filter(|(_, result)| **result == refusal);
+            let (parts, slots): (Vec<_>, Vec<_>) = refused.unzip();
+            let repeated = self.propose_parts(first, Some(key), &parts).await;
+            for (slot, result) in
+                slots.into_iter().zip(repeated.unwrap_or_else(|error| vec![Err(error); parts.len()]))
+            {
+                *slot = result;
+            }
+        }
+    }
+
+    /// `first` is partition 0 of their channel.
+    async fn propose_parts(
+        self,
+        first: LogId,
+        key: Option<IdempotencyKey>,
+        parts: &[Part],
+    ) -> Result<Vec<Proposed>, BrokerError> {
         if let (Some(key), [(_, batch)]) = (key, parts)
             && batch.is_empty()
         {
-            return Ok(vec![Ok(self.propose_key(first, key).await?)]);
+            return Ok(vec![self.propose_key(first, key).await]);
         }
         let catalogue = self.context.open()?.catalogue();
-        let channel = catalogue.channel_of(generation).ok_or_else(|| place::unknown(&catalogue, first))?;
+        let channel =
+            catalogue.channel_of(first.generation).ok_or_else(|| place::unknown(&catalogue, first))?;
         let batch = |(partition, records): &Part| PartitionBatch {
             channel: ChannelRef::Uuid(channel.uuid),
             partition: partition.get().cast_signed(),
@@ -176,11 +222,9 @@ impl Records<'_> {
         let produced =
             self.pipeline_with(key).produce(None, batches, self.context.limits().request).await.await;
         let late = || Err(BrokerError::NoAnswer { node: self.context.node(), what: "Append" });
-        let result = |Produced { result, .. }| match result.unwrap_or_else(late) {
-            Ok(Acknowledged { base_offset, duplicate, .. }) => {
-                Ok(AppendedPart::Stored { base_offset, duplicate })
-            }
-            Err(error) => Err(error.reply()),
+        let result = |Produced { result, .. }| {
+            let Acknowledged { base_offset, duplicate, .. } = result.unwrap_or_else(late)?;
+            Ok(AppendedPart::Stored { base_offset, duplicate })
         };
         Ok(produced.into_iter().map(result).collect())
     }

@@ -349,6 +349,7 @@ impl Node {
             | Request::Archive
             | Request::Backup(_)
             | Request::ExpiringBackup { .. }
+            | Request::CopyKeys(_)
             | Request::Barrier { .. }
             | Request::Queues(_)
             | Request::Settings { .. }
@@ -370,6 +371,7 @@ impl Node {
             | Request::Usage(_)
             | Request::Search(_)
             | Request::Mirror(_)
+            | Request::Keys(_)
             | Request::Browse(_)
             | Request::BrowseCommitted(_)
             | Request::Transactions(_)

@@ -24,7 +24,7 @@ use tidelog_engine::log::{BatchPlace, LogWriter, SyncError, SyncJob};
 use tidelog_engine::replica::{Engine, Pin};
 use tidelog_engine::seeded;
 use tidelog_engine::storage::{Storage, is_gone};
-use tidelog_wire::batch::{AnyBatch, BatchLimits, PREFIX_BYTES};
+use tidelog_wire::batch::{BatchLimits, PREFIX_BYTES, StoredBatch};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 use tidelog_wire::lengths::wide;
@@ -284,7 +284,7 @@ pub fn resolve(
         }
         Err(source) => return Err(RaftLogError::Io { path, action: "read a batch", source }),
     };
-    AnyBatch::parse(data.clone(), BatchLimits::CAP).map_err(|error| damaged(path, error.to_string()))?;
+    StoredBatch::parse(data.clone(), BatchLimits::CAP).map_err(|error| damaged(path, error.to_string()))?;
     Ok(Entry { context: Bytes::copy_from_slice(context), data, ..entry.clone() })
 }
 

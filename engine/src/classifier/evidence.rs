@@ -11,7 +11,7 @@ use super::label::{Label, Part, Why};
 use crate::segment::LogTag;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use crate::segment::header::FIRST_FRAME;
-use crate::segment::stored::{BATCH_HEADER_BYTES, StoredBatch};
+use crate::segment::stored::{BATCH_HEADER_BYTES, BatchFacts};
 use crate::storage::{File, Position};
 
 /// Limit of holes in one file that are compared with each other.
@@ -43,7 +43,7 @@ pub(super) fn first_frame(file: &dyn File, len: u64) -> io::Result<Option<(LogTa
     let Some((header, batch)) = head_at(file, FIRST_FRAME.get(), len)? else { return Ok(None) };
     let prefix = batch.get(..PREFIX_BYTES).unwrap_or_default();
     let verified = header.verify(FIRST_FRAME, prefix, header.log_tag).is_ok();
-    let stored = StoredBatch::decode(&batch).filter(|_| verified);
+    let stored = BatchFacts::decode(&batch).filter(|_| verified);
     Ok(stored.map(|stored| (header.log_tag, stored.base_offset)))
 }
 
@@ -94,7 +94,7 @@ pub(super) fn name_displaced(file: &dyn File, tag: LogTag, parts: &mut [Part]) -
     }
     for (at, bytes, header, batch) in &holes {
         let prefix = batch.get(..PREFIX_BYTES).unwrap_or_default();
-        let Some(stored) = StoredBatch::decode(batch) else { continue };
+        let Some(stored) = BatchFacts::decode(batch) else { continue };
         let fits =
             |place: &&u64| **place != bytes.start && header.verify(Position(**place), prefix, tag).is_ok();
         if let Some(place) = places.iter().find(fits)

@@ -153,6 +153,11 @@ pub enum Why {
         /// A newer release wrote the file.
         is_newer: bool,
     },
+    /// A key file is invalid.
+    #[error(
+        "this key file is damaged; the next start writes it again from the catalogue, or from its other copy"
+    )]
+    KeyFile,
     /// The bytes cannot be read because of a disk error.
     #[error("cannot be read: {error}; check the disk, then verify again")]
     Unreadable { error: String },

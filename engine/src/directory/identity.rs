@@ -29,8 +29,10 @@ use crate::storage::io_errors::is_refusal;
 use crate::storage::{Storage, create_dir_durably, read_whole, replace_file};
 use table::{IdentityAction, Seen};
 
-/// The identity format that this version reads and writes.
+/// The format of a new directory.
 pub const FORMAT: u16 = 1;
+/// The format from the first encrypted embedded log on. Release 0.1 refuses it, and would otherwise append plain records.
+pub const ENCRYPTED_FORMAT: u16 = 2;
 
 const LEN: usize = 64;
 const MAGIC: [u8; 8] = *b"tidelgID";
@@ -44,7 +46,7 @@ const NOT_64_BYTES: BadCopy =
 /// |---:|-----:|---------------|-------------------------------------------------------------|
 /// |  0 |    8 | `magic`       | `tidelgID`                                                  |
 /// |  8 |    4 | `crc32c`      | of bytes 12..64                                             |
-/// | 12 |    2 | `format`      | 1; a reader refuses every value it does not know            |
+/// | 12 |    2 | `format`      | 1 or 2; a reader refuses every value it does not know       |
 /// | 14 |    2 | reserved      | zero, enforced                                              |
 /// | 16 |   16 | `cluster`     | random, minted with the cluster's certificate authority     |
 /// | 32 |   16 | `incarnation` | random, minted when the directory is formatted              |
@@ -66,6 +68,8 @@ encode_struct!(Identity { cluster, incarnation, node, boot_epoch });
 pub struct OpenedIdentity {
     /// The identity, durable in both copies.
     pub identity: Identity,
+    /// The higher format of the two copies.
+    pub format: u16,
     /// The damaged or missing copy that was rewritten. The caller logs it.
     pub healed: Option<PathBuf>,
     /// The row of the decision table.
@@ -104,7 +108,7 @@ pub enum IdentityError {
     Exists { dir: PathBuf },
     /// A copy was written by a newer release.
     #[error(
-        "E0205 {path}: the identity has format {found}, this version reads format 1: start the release that wrote it, or a newer one"
+        "E0205 {path}: the identity has format {found}, this version reads formats 1 and 2: start the release that wrote it, or a newer one"
     )]
     UnknownFormat { path: PathBuf, found: u16 },
     /// A file operation failed. The copies are unchanged, or one or both were rewritten.
@@ -162,11 +166,15 @@ impl IdentityError {
 }
 
 impl Identity {
-    /// Encodes one copy.
+    /// Encodes one copy for a new directory.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_as(FORMAT)
+    }
+
+    fn encode_as(&self, format: u16) -> Vec<u8> {
         let mut body = FieldWriter::new();
-        body.put(&FORMAT).put(&0_u16).put(self);
+        body.put(&format).put(&0_u16).put(self);
         let mut out = FieldWriter::new();
         out.bytes(&MAGIC).put(&crc32c::crc32c(body.as_slice())).bytes(body.as_slice());
         out.into_bytes()
@@ -177,6 +185,10 @@ impl Identity {
     /// # Errors
     /// [`BadCopy`]: the damage of the copy.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadCopy> {
+        Self::decode_with_format(bytes).map(|(identity, _)| identity)
+    }
+
+    fn decode_with_format(bytes: &[u8]) -> Result<(Self, u16), BadCopy> {
         let mut fields = FieldReader::new(bytes);
         fields.only("magic", MAGIC)?;
         if bytes.len() != LEN {
@@ -187,12 +199,12 @@ impl Identity {
         if expected != found {
             return Err(BadCopy::Checksum { expected, found });
         }
-        let format = fields.get("format")?;
-        if format != FORMAT {
+        let format: u16 = fields.get("format")?;
+        if format != FORMAT && format != ENCRYPTED_FORMAT {
             return Err(BadCopy::Format(format));
         }
         fields.only("reserved", 0_u16)?;
-        Ok(fields.get("identity")?)
+        Ok((fields.get("identity")?, format))
     }
 
     fn same_owner(&self, other: &Self) -> bool {
@@ -217,7 +229,7 @@ impl Identity {
             }
         }
         let identity = Self { cluster, incarnation, node, boot_epoch: BootEpoch::ZERO };
-        write_both(storage, data_dir, &identity)?;
+        write_both(storage, data_dir, &identity, FORMAT)?;
         Ok(identity)
     }
 
@@ -236,7 +248,7 @@ impl Identity {
         data_dir: &Path,
         incarnation: Incarnation,
     ) -> Result<Self, IdentityError> {
-        let OpenedIdentity { mut identity, .. } = Self::read(storage, data_dir)?;
+        let OpenedIdentity { mut identity, format, .. } = Self::read(storage, data_dir)?;
         identity.incarnation = incarnation;
         let [kept, gone] = paths(data_dir);
         let failed =
@@ -248,7 +260,7 @@ impl Identity {
             let dir = data_dir.join("identity");
             storage.sync_dir(&dir).map_err(|source| failed(&dir, "sync", source))?;
         }
-        write_both(storage, data_dir, &identity)?;
+        write_both(storage, data_dir, &identity, format)?;
         Ok(identity)
     }
 
@@ -259,6 +271,8 @@ impl Identity {
     pub fn read(storage: &dyn Storage, data_dir: &Path) -> Result<OpenedIdentity, IdentityError> {
         let [path_a, path_b] = paths(data_dir);
         let (a, b) = (read_copy(storage, &path_a)?, read_copy(storage, &path_b)?);
+        let format = a.iter().chain(&b).map(|(_, format)| *format).max().unwrap_or(FORMAT);
+        let (a, b) = (a.map(|(identity, _)| identity), b.map(|(identity, _)| identity));
         let owners_differ = matches!((&a, &b), (Ok(a), Ok(b)) if !a.same_owner(b));
         let seen = |copy: &Result<Self, BadCopy>| match copy {
             Ok(_) if owners_differ => Seen::OtherOwner,
@@ -270,13 +284,13 @@ impl Identity {
         match (row.verdict, a, b) {
             (IdentityAction::Use, Ok(a), Ok(b)) => {
                 let identity = if a.boot_epoch >= b.boot_epoch { a } else { b };
-                Ok(OpenedIdentity { identity, healed: None, row: row.name })
+                Ok(OpenedIdentity { identity, format, healed: None, row: row.name })
             }
             (IdentityAction::Heal, Ok(identity), Err(_)) => {
-                Ok(OpenedIdentity { identity, healed: Some(path_b), row: row.name })
+                Ok(OpenedIdentity { identity, format, healed: Some(path_b), row: row.name })
             }
             (IdentityAction::Heal, Err(_), Ok(identity)) => {
-                Ok(OpenedIdentity { identity, healed: Some(path_a), row: row.name })
+                Ok(OpenedIdentity { identity, format, healed: Some(path_a), row: row.name })
             }
             (IdentityAction::NotFormatted, _, _) => Err(IdentityError::Missing { dir }),
             (_, Err(BadCopy::Format(found)), _) => Err(IdentityError::UnknownFormat { path: path_a, found }),
@@ -296,10 +310,16 @@ impl Identity {
     /// # Errors
     /// [`IdentityError`]. Only after [`IdentityError::Io`] may a copy have been written.
     pub fn open(storage: &dyn Storage, data_dir: &Path) -> Result<OpenedIdentity, IdentityError> {
-        let OpenedIdentity { mut identity, healed, row } = Self::read(storage, data_dir)?;
+        let OpenedIdentity { mut identity, format, healed, row } = Self::read(storage, data_dir)?;
         identity.boot_epoch = BootEpoch(identity.boot_epoch.get().saturating_add(1));
-        write_both(storage, data_dir, &identity)?;
-        Ok(OpenedIdentity { identity, healed, row })
+        write_both(storage, data_dir, &identity, format)?;
+        Ok(OpenedIdentity { identity, format, healed, row })
+    }
+
+    /// Gives an open directory [`ENCRYPTED_FORMAT`]. Durable on return. Only one thread may call it at a time.
+    #[cfg(feature = "encryption")]
+    pub(crate) fn raise_format(&self, storage: &dyn Storage, data_dir: &Path) -> Result<(), IdentityError> {
+        write_both(storage, data_dir, self, ENCRYPTED_FORMAT)
     }
 }
 
@@ -307,11 +327,11 @@ fn paths(data_dir: &Path) -> [PathBuf; 2] {
     COPIES.map(|copy| data_dir.join("identity").join(copy))
 }
 
-/// Reads one copy. An error that does not concern the medium, such as missing permissions, does not
+/// Reads one copy with its format. An error that does not concern the medium, such as missing permissions, does not
 /// mean that the copy is damaged.
-fn read_copy(storage: &dyn Storage, path: &Path) -> Result<Result<Identity, BadCopy>, IdentityError> {
+fn read_copy(storage: &dyn Storage, path: &Path) -> Result<Result<(Identity, u16), BadCopy>, IdentityError> {
     Ok(match read_whole(storage, path, 4096) {
-        Ok(bytes) => Identity::decode(&bytes),
+        Ok(bytes) => Identity::decode_with_format(&bytes),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(BadCopy::Missing),
         Err(error) if matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::UnexpectedEof) => {
             Err(NOT_64_BYTES)
@@ -323,13 +343,18 @@ fn read_copy(storage: &dyn Storage, path: &Path) -> Result<Result<Identity, BadC
     })
 }
 
-fn write_both(storage: &dyn Storage, data_dir: &Path, identity: &Identity) -> Result<(), IdentityError> {
+fn write_both(
+    storage: &dyn Storage,
+    data_dir: &Path,
+    identity: &Identity,
+    format: u16,
+) -> Result<(), IdentityError> {
     let failed =
         |path: &Path, source| IdentityError::Io { path: path.to_path_buf(), action: "write", source };
     let dir = data_dir.join("identity");
     create_dir_durably(storage, data_dir, &dir).map_err(|source| failed(&dir, source))?;
     for path in paths(data_dir) {
-        replace_file(storage, &path, &identity.encode()).map_err(|source| failed(&path, source))?;
+        replace_file(storage, &path, &identity.encode_as(format)).map_err(|source| failed(&path, source))?;
     }
     Ok(())
 }

@@ -23,6 +23,7 @@ use crate::checkpoint::store::{self, KEPT};
 use crate::checkpoint::table::{self, CheckpointAction};
 use crate::classifier::table::{MarkSide, Mode, RecoveryAction, Seen, decide};
 use crate::core::Core;
+use crate::encryption::key_file;
 use crate::report::DirectoryFinding;
 use crate::seeded;
 use crate::storage::{EntryKind, OpenMode, Storage, parent};
@@ -136,7 +137,7 @@ impl Core {
         Ok(bytes)
     }
 
-    /// The logs that have a directory. With `displacing`, moves all other entries to quarantine;
+    /// The logs that have a directory. With `displacing`, moves all other entries but key files to quarantine;
     /// otherwise ignores them.
     pub(crate) fn logs_on_disk(&self, displacing: bool) -> Result<Vec<LogId>, OpenError> {
         let dir = self.logs_dir();
@@ -175,6 +176,7 @@ impl Core {
             match (entry.kind, number) {
                 (EntryKind::Directory, Some(number)) => found.push((number, path)),
                 (EntryKind::Directory, None) if entry.name == UNREAD => {}
+                (EntryKind::File | EntryKind::Other, None) if key_file::is_name(&entry.name) => {}
                 (EntryKind::File | EntryKind::Directory | EntryKind::Other, _) => {
                     let row = decide(self.mode, MarkSide::AboveMark, Seen::UnknownName);
                     if displacing && row.verdict == RecoveryAction::Quarantine {

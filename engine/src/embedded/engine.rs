@@ -12,6 +12,8 @@ use crate::data_directory::{self, DataDirectory, NewIdentity, Options};
 use crate::directory::error::OpenError;
 use crate::directory::identity::{Identity, IdentityError};
 use crate::locks::Arc;
+#[cfg(feature = "encryption")]
+use crate::locks::{Mutex, locked};
 use crate::log::LogError;
 use crate::storage::Storage;
 
@@ -24,6 +26,9 @@ pub struct Engine {
     data: DataDirectory,
     /// Where the logs start.
     pub(super) starts: LogStarts,
+    /// Whether [`Engine::allow_encryption`] has succeeded.
+    #[cfg(feature = "encryption")]
+    allows_encryption: Mutex<bool>,
 }
 
 impl Deref for Engine {
@@ -49,7 +54,12 @@ impl Engine {
         let starts = LogStarts::new(&data.core);
         removal::finish_all(&data.core, &starts)?;
         starts.look();
-        let engine = Self { data, starts };
+        let engine = Self {
+            data,
+            starts,
+            #[cfg(feature = "encryption")]
+            allows_encryption: Mutex::new(false),
+        };
         laps.lap("starts");
         engine.opened(laps);
         Ok(Arc::new(engine))
@@ -71,6 +81,19 @@ impl Engine {
             data_directory::format(&storage, dir, new)?;
         }
         Self::open(storage, dir, options)
+    }
+
+    /// Closes the directory to releases that know no encryption.
+    #[cfg(feature = "encryption")]
+    pub(crate) fn allow_encryption(&self) -> Result<(), OpenError> {
+        let (core, mut is_done) = (&self.core, locked(&self.allows_encryption));
+        if !*is_done {
+            let raise = || core.identity.raise_format(core.storage.as_ref(), &core.data_dir);
+            core.reserve.with_reserve(raise, IdentityError::is_full)?;
+            *is_done = true;
+        }
+        drop(is_done);
+        Ok(())
     }
 
     /// Permanently removes a log, also on a full disk, and invalidates all of its handles.

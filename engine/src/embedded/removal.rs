@@ -6,7 +6,7 @@
 //! An embedded log consists only of its files, so a crash must leave either all or none of them:
 //! 1. Its directory is renamed to `DATA/removed-<generation>-<partition>`, durably. From then on
 //!    the log is gone. A rename needs no disk space, so it also works on a full disk.
-//! 2. The files in it are unlinked, which frees space.
+//! 2. The files in it are unlinked, which frees space. So are the keys of the log.
 //! 3. All kept checkpoints forget the start of the log, so the next log of that name begins at
 //!    offset 0.
 //! 4. The directory is removed. It was also the record of an unfinished removal.
@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{Generation, LogId, Partition};
 
+use super::key_copies;
 use super::starts::LogStarts;
 use crate::core::Core;
 use crate::directory::error::OpenError;
@@ -80,6 +81,8 @@ pub(super) fn finish(core: &Core, starts: &LogStarts, log: LogId) -> Result<(), 
             core.storage.sync_dir(&own).map_err(failed(&own, "sync"))?;
         }
     }
+    let keys = key_copies::dir(&core.data_dir, log);
+    key_copies::remove(core.storage.as_ref(), &core.data_dir, log).map_err(failed(&keys, "remove"))?;
     starts.forget(log).map_err(Box::new)?;
     if entries.is_some() {
         if_there(core.storage.remove_dir(&dir)).map_err(failed(&dir, "remove"))?;

@@ -29,7 +29,10 @@
 //! | the control batch of each abort | the archive, or a reader of the old file, may still have its records |
 //! | the newest segment | the end of the log always has a record |
 //!
-//! Keys are compared by a hash of 128 bits.
+//! Keys are compared by a hash of 128 bits, which is only in memory.
+//!
+//! **Encryption.** A changed batch is encrypted again with the same key, and with a salt that is computed from what is left. A batch
+//! that the reader's [cipher](LogReader::with_cipher) cannot decrypt stops the run, because other replicas may read it.
 //!
 //! Damage stops a run. If the other replicas have other files by then, a [`Merge`] repairs it.
 //!
@@ -46,7 +49,7 @@ mod rewriting;
 
 use std::ops::{ControlFlow, Range};
 
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::records::{RetainError, TransactionEnd};
@@ -221,8 +224,8 @@ impl Compaction {
                             role = Role::Ended(TransactionEnd::Committed);
                         }
                         *next = walked.ends();
-                        if let Ok(batch) = AnyBatch::parse(batch, BatchLimits::CAP) {
-                            keys.note(&batch, role)?;
+                        if let Ok(stored) = StoredBatch::parse(batch, BatchLimits::CAP) {
+                            keys.note(&self.reader.decrypt(stored)?, role)?;
                         }
                     }
                     Ok(ControlFlow::Continue(()))
@@ -246,7 +249,7 @@ impl Compaction {
                 }
                 let begin = || Ok(Frames::begin(shared, *at)?.map(|frames| Rewriting::new(shared, frames)));
                 let Some(current) = started(rewriting, begin)? else { return Ok(CompactionStep::Waiting) };
-                let rules = Rules { keys: &self.keys, tombstones: self.tombstones };
+                let rules = Rules { reader: &self.reader, keys: &self.keys, tombstones: self.tombstones };
                 let step = current.step(shared, &rules, &mut self.lookup, bytes_max)?;
                 if step == CompactionStep::Done {
                     (*at, *rewriting) = (current.frames.end, None);

@@ -9,6 +9,7 @@ use tidelog_wire::ids::{ClusterId, LogId, Offset};
 use super::Appended;
 use crate::checkpoint::CheckpointError;
 use crate::directory::quarantine::QuarantineError;
+use crate::encryption::KeyError;
 use crate::invariants::BrokenLog;
 use crate::segment::frame::FrameFault;
 use crate::segment::header::HeaderFault;
@@ -207,6 +208,9 @@ pub enum ReadError {
     /// The log was removed.
     #[error("E0117 log {log} was removed because its channel was deleted: look up the channel again")]
     Removed { log: LogId },
+    /// The batch with this offset is intact, but cannot be decrypted. That is no damage, and no repair helps.
+    #[error("{source} (log {log}, offset {offset})")]
+    Key { log: LogId, offset: Offset, source: KeyError },
 }
 
 /// Appended data is not known to be durable.

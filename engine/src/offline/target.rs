@@ -9,6 +9,7 @@
 //! after a checkpoint with the log, several voters and an apply version that allows it. So only such a checkpoint, or
 //! the lack of any, leaves the commit of later frames unproven.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,9 @@ use crate::classifier::Context;
 use crate::classifier::header::{HeaderSeen, examine};
 use crate::classifier::label::Why;
 use crate::directory::identity::{Identity, IdentityError};
+use crate::embedded::key_copies;
 use crate::embedded::removal::removed_dir;
+use crate::encryption::key_file::{self, KeyFiles};
 use crate::segment::header::SegmentHeader;
 use crate::segment::walk::{Depth, Step, Walk};
 use crate::segment::{self, LogTag, header_of};
@@ -45,7 +48,7 @@ pub struct Target {
     pub checkpoints: Vec<Checkpoint>,
     /// The logs, sorted by id.
     pub logs: Vec<LogFiles>,
-    /// Findings about checkpoints and identity.
+    /// Findings about checkpoints, identity and key files.
     pub findings: Vec<Finding>,
     /// All checkpoints are valid, and at least one is of a data group. A log that is in none of
     /// them is then completely in a raft log.
@@ -143,6 +146,20 @@ impl LogFiles {
         if older.iter().all(is_whole) { Offset::ZERO } else { newest.base }
     }
 
+    /// The key files of the log, from the places where a node or an embedded log keeps them.
+    ///
+    /// # Errors
+    /// [`OfflineError::Io`].
+    pub fn key_files(&self, storage: &dyn Storage) -> Result<KeyFiles, OfflineError> {
+        key_copies::read(storage, &self.key_dirs()).map_err(failed(&self.dir, "read the keys of"))
+    }
+
+    fn key_dirs(&self) -> Vec<PathBuf> {
+        let channel = parent(&self.dir);
+        let copies = log_of(&self.dir).map(|log| key_copies::copies(parent(parent(channel)), log));
+        copies.into_iter().flatten().chain([channel.to_path_buf()]).collect()
+    }
+
     /// Log tag of the frames, if the log is known.
     #[must_use]
     pub fn tag(&self) -> Option<LogTag> {
@@ -212,6 +229,7 @@ pub fn find(storage: &dyn Storage, path: &Path) -> Result<Target, OfflineError> 
         return Err(OfflineError::NothingHere { path: path.to_path_buf() });
     }
     if whole {
+        target.check_key_files(storage)?;
         target.add_lost_logs(storage);
     }
     target.logs.sort_by_key(|files| files.log);
@@ -258,6 +276,20 @@ fn is_logs_of_data(storage: &dyn Storage, logs: &Path) -> bool {
 }
 
 impl Target {
+    /// Checks the checksums of key files, which needs no master key.
+    fn check_key_files(&mut self, storage: &dyn Storage) -> Result<(), OfflineError> {
+        for dir in self.logs.iter().flat_map(LogFiles::key_dirs).collect::<BTreeSet<_>>() {
+            for (key, master) in
+                key_file::read_all(storage, &dir).map_err(failed(&dir, "read the keys in"))?.damaged
+            {
+                let path = dir.join(key_file::name_of(key, master));
+                let bytes = 0..length(storage, &path);
+                self.findings.push(Finding { path, log: None, bytes, offsets: None, why: Why::KeyFile });
+            }
+        }
+        Ok(())
+    }
+
     /// Reads identity and checkpoints.
     fn read_data_dir(&mut self, storage: &dyn Storage) {
         let Some(data) = &self.data_dir else { return };

@@ -6,6 +6,7 @@ use tidelog_wire::records::{BuildError, RecordsError};
 
 use crate::directory::OpenError;
 use crate::embedded::EmbeddedError;
+use crate::encryption::KeyError;
 use crate::log::{AppendError, ReadError};
 
 /// Why an operation on a [`Log`](crate::Log) failed.
@@ -64,6 +65,12 @@ pub enum Error {
          that you read"
     )]
     Closed,
+    /// A key is missing or damaged. No record was appended or removed.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// One group cannot be decrypted. Reading ends. To skip the group, read again from `next`.
+    #[error("{source}; reading ends at offset {offset}, and the next group begins at {next}")]
+    Decrypt { offset: u64, next: u64, source: KeyError },
 }
 
 impl Error {

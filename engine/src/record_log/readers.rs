@@ -6,6 +6,7 @@
 
 use tidelog_wire::ids::Offset;
 
+use super::keys::LogKeys;
 use super::wake::Wake;
 use crate::embedded::BatchLog;
 use crate::locks::{Arc, Mutex, PoisonError, RwLock, Weak, locked};
@@ -14,6 +15,7 @@ use crate::log::{LogReader, Subscription, Visible};
 /// Gives readers access to a log until it is closed.
 #[derive(Debug)]
 pub(super) struct Readers {
+    pub(super) keys: Box<dyn LogKeys>,
     access: RwLock<Access>,
     /// Readers that may wait for records.
     followers: Mutex<Vec<Weak<Wake>>>,
@@ -29,8 +31,8 @@ enum Access {
 }
 
 impl Readers {
-    pub(super) fn new(log: &BatchLog) -> Self {
-        Self { access: RwLock::new(Access::Open(log.reader())), followers: Mutex::default() }
+    pub(super) fn new(log: &BatchLog, keys: Box<dyn LogKeys>) -> Self {
+        Self { keys, access: RwLock::new(Access::Open(log.reader())), followers: Mutex::default() }
     }
 
     /// Runs `work` with the log. If the log is closed, returns its end.

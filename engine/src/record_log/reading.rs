@@ -15,7 +15,7 @@ use super::readers::Readers;
 use super::wake::Wake;
 use crate::locks::Arc;
 use crate::log::{ReadError, Subscription};
-use crate::segment::stored::StoredBatch;
+use crate::segment::stored::BatchFacts;
 
 /// Bytes read at once, unless a single group is larger.
 const READ_BYTES: usize = 1 << 20;
@@ -192,7 +192,11 @@ impl Records {
     }
 
     fn open_batch(&mut self, bytes: Bytes) -> Result<(), Error> {
-        let end = StoredBatch::decode(&bytes).map_or(self.next.plus(1), |batch| batch.end());
+        let end = BatchFacts::decode(&bytes).map_or(self.next.plus(1), |batch| batch.end());
+        let bytes = self.log.keys.plain(bytes).map_err(|source| {
+            self.has_ended = true;
+            Error::Decrypt { offset: self.next.get(), next: end.get(), source }
+        })?;
         // The engine has verified the checksums, but a newer release may have written the batch.
         let batch = Batch::parse(bytes, BatchLimits::CAP).map_err(RecordsError::from);
         match batch.and_then(|batch| records::Records::of(&batch)) {
@@ -225,6 +229,7 @@ impl Records {
             | ReadError::InsideBatch { .. }
             | ReadError::Reopened { .. }
             | ReadError::Unusable(_)
+            | ReadError::Key { .. }
             | ReadError::Removed { .. } => self.has_ended = true,
         }
         error.into()

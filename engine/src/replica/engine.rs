@@ -609,7 +609,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Visits the intact batches of idempotent producers in `offsets`, with the base offset and the bytes of the records.
+    /// Visits the intact batches of idempotent producers in `offsets`, with the base offset and the stored bytes.
     ///
     /// # Errors
     /// [`LogError::Io`]: a file cannot be read.
@@ -621,7 +621,7 @@ impl Engine {
     ) -> Result<(), LogError> {
         self.frames_in(log, offsets, |frame, batch| {
             if let Some(stamp) = producer_of(frame) {
-                take(stamp.id, frame.begins(), batch.get(HEADER_BYTES..).unwrap_or_default());
+                take(stamp.id, frame.begins(), batch);
             }
         })
     }

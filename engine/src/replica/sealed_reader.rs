@@ -19,6 +19,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::{ClusterId, Offset, TimestampMs};
 
 use super::SegmentFile;
+use crate::encryption::{Cipher, KeyError};
 use crate::log::reading::reader::first_at_time;
 use crate::segment::LogTag;
 use crate::segment::batches::{Span, read_batches};
@@ -77,6 +78,9 @@ pub enum SealedFault {
 
 /// The outer error is that of the file.
 type Sealed<T> = io::Result<Result<T, SealedFault>>;
+
+/// The offset and the time of a record, if there is one. The error has the offset of a batch that cannot be decrypted.
+type Found = Result<Option<(Offset, TimestampMs)>, (Offset, KeyError)>;
 
 #[expect(clippy::missing_errors_doc, reason = "said once, above: errors of the file, and damage")]
 impl SealedReader {
@@ -137,7 +141,8 @@ impl SealedReader {
         index: &SealedIndex,
         from: Offset,
         time: TimestampMs,
-    ) -> Sealed<Option<(Offset, TimestampMs)>> {
+        cipher: &dyn Cipher,
+    ) -> Sealed<Found> {
         let entries = [entry_for_time(&index.entries, time), entry_for_offset(&index.entries, from)];
         let mut entry = entries.into_iter().flatten().max_by_key(|entry| entry.position);
         loop {
@@ -148,7 +153,7 @@ impl SealedReader {
             };
             let place = match self.search(file, index, entry, is_newer)? {
                 Ok(Some(place)) => place,
-                Ok(None) => return Ok(Ok(None)),
+                Ok(None) => return Ok(Ok(Ok(None))),
                 Err(fault) => return Ok(Err(fault)),
             };
             let read = match self.read(file, place, 1, place.position)? {
@@ -156,10 +161,11 @@ impl SealedReader {
                 Err(fault) => return Ok(Err(fault)),
             };
             let batch = read.batches.into_iter().next();
-            let found =
-                batch.and_then(|batch| first_at_time(batch, place.offset.max(from), time, newest.get()));
-            if found.is_some() {
-                return Ok(Ok(found));
+            let found = batch.map_or(Ok(None), |batch| {
+                first_at_time(batch, cipher, place.offset.max(from), time, newest.get())
+            });
+            if found != Ok(None) {
+                return Ok(Ok(found.map_err(|error| (place.offset, error))));
             }
             // The time in the header is that of a record before `from`, or of none at all.
             let FramePlace { offset, position } = read.next;

@@ -75,6 +75,7 @@ impl Engine {
                 | ReadError::Damaged { .. }
                 | ReadError::Unreadable { .. }
                 | ReadError::InsideBatch { .. }
+                | ReadError::Key { .. }
                 | ReadError::Reopened { .. }
                 | ReadError::Removed { .. } => LogError::CannotServe { log, base: state.start },
             })?;

@@ -14,7 +14,7 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use super::LogTag;
 use super::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
-use super::stored::StoredBatch;
+use super::stored::BatchFacts;
 use crate::storage::{File, Position};
 
 /// Limit of batches for which a read reserves memory in advance.
@@ -115,7 +115,7 @@ pub(crate) fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span:
             }
             taken.next = Some(gap.end);
         } else if !header.is_marker() {
-            let batch = StoredBatch::decode(batch_bytes);
+            let batch = BatchFacts::decode(batch_bytes);
             let batch =
                 batch.filter(|batch| batch.base_offset == expected && batch.matches(batch_bytes).is_ok());
             let Some(batch) = batch else {

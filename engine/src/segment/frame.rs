@@ -19,8 +19,9 @@ pub const FRAME_HEADER_BYTES: usize = 48;
 /// them.
 pub const PREFIX_BYTES: usize = 21;
 
-/// Longest frame. A longer one is rejected even if its checksum matches.
-pub const FRAME_BYTES_MAX: u64 = 48 + BATCH_LIMIT;
+/// Longest frame: header, batch, and what encryption adds. A longer one is rejected even if its
+/// checksum matches.
+pub const FRAME_BYTES_MAX: u64 = 48 + BATCH_LIMIT + 52;
 
 const BATCH_LIMIT: u64 = 16 << 20;
 

@@ -17,7 +17,7 @@ const LENGTH_FROM: u64 = 12;
 
 /// Fields of a [`BatchHeader`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StoredBatch {
+pub(crate) struct BatchFacts {
     pub(crate) base_offset: Offset,
     pub(crate) leader_epoch: LeaderEpoch,
     /// Length of the whole batch in bytes.
@@ -32,7 +32,7 @@ pub(crate) struct StoredBatch {
     pub(crate) producer: Option<ProducerStamp>,
 }
 
-impl StoredBatch {
+impl BatchFacts {
     /// `None`: the bytes end inside the header, or the offset is not possible.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let header = BatchHeader::decode(bytes.first_chunk()?);

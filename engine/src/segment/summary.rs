@@ -9,7 +9,7 @@ use tidelog_wire::lengths::wide;
 use super::LogTag;
 use super::footer::{Footer, INDEX_EVERY, IndexEntry};
 use super::header::FIRST_FRAME;
-use super::stored::StoredBatch;
+use super::stored::BatchFacts;
 use super::walk::{Depth, Expected, Step, Walk, Walked};
 use crate::storage::{File, Position};
 
@@ -79,7 +79,7 @@ impl Summary {
         &mut self,
         position: Position,
         end_position: Position,
-        batch: &StoredBatch,
+        batch: &BatchFacts,
         chain: Chain,
     ) {
         let due = self

@@ -13,7 +13,7 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use super::LogTag;
 use super::frame::{APPENDED, FRAME_HEADER_BYTES, FrameFault, FrameHeader, PREFIX_BYTES, chain_after};
-use super::stored::{BATCH_HEADER_BYTES, StoredBatch};
+use super::stored::{BATCH_HEADER_BYTES, BatchFacts};
 use crate::storage::{File, Position};
 
 /// Bytes per read.
@@ -41,7 +41,7 @@ pub(crate) struct Walked {
     pub(crate) position: Position,
     pub(crate) header: FrameHeader,
     /// `None` for a marker and a gap.
-    pub(crate) batch: Option<StoredBatch>,
+    pub(crate) batch: Option<BatchFacts>,
 }
 
 impl Walked {
@@ -277,8 +277,8 @@ pub(crate) fn verify_batch(
     batch_len: usize,
     depth: Depth,
     expected: Option<Expected>,
-) -> Result<StoredBatch, FrameFault> {
-    let batch = StoredBatch::decode(bytes).ok_or(FrameFault::Short)?;
+) -> Result<BatchFacts, FrameFault> {
+    let batch = BatchFacts::decode(bytes).ok_or(FrameFault::Short)?;
     if batch.len != wide(batch_len) {
         return Err(FrameFault::BatchLength { expected: wide(batch_len), found: batch.len });
     }

@@ -1,6 +1,6 @@
 //! [`HttpCaller`]: who sends a request, and the broker that has this person's permissions.
 //!
-//! 1. A request with `Authorization: Basic` belongs to that user, or fails.
+//! 1. A request with `Authorization: Basic` or `Bearer` belongs to that user, or fails.
 //! 2. A request with the cookie of a session belongs to its user. An unknown or old cookie is ignored.
 //! 3. Any other request has no login. [`WithoutLogin`] says what it may do.
 //!
@@ -18,13 +18,15 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tidelog_broker::{Broker, Later, Principal, Share};
+use tidelog_wire::access::Attributes;
 use tidelog_wire::ids::{Generation, Incarnation};
 use tidelog_wire::protocol::ClientProtocol;
 
 use super::AdminState;
 use super::listener::Connection;
-use super::logins::{SESSION_LIFETIME, Session};
+use super::logins::{SESSION_LIFETIME, Session, Verified};
 use super::problem::{Problem, Refusal};
+use crate::tokens::TOKEN_SESSION_MAX;
 
 /// What a caller without a login may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,10 +60,13 @@ impl FromRequestParts<AdminState> for HttpCaller {
         let connection = connection.ok_or_else(|| Problem::bug("a request without a connection"))?;
         let from = connection.from;
         let session = match parts.headers.get(header::AUTHORIZATION) {
-            Some(value) => {
-                let (user, password) = basic(value).ok_or(Refusal::LoginNeeded)?;
-                Some(state.logins.of_program(from, user, password).await?)
-            }
+            Some(value) => Some(match bearer(value) {
+                Some(token) => state.logins.of_token(from, token).await?,
+                None => {
+                    let (user, password) = basic(value).ok_or(Refusal::LoginNeeded)?;
+                    state.logins.of_program(from, user, password).await?
+                }
+            }),
             None => cookies(&parts.headers, &state.cookie).find_map(|secret| state.logins.of_browser(secret)),
         };
         let caller = Self { state: state.clone(), from, connection: Arc::downgrade(connection), session };
@@ -103,6 +108,12 @@ impl HttpCaller {
         self.session.as_ref().map(|session| session.user.as_str())
     }
 
+    /// What rules can name of the caller besides the name.
+    pub(crate) fn attributes(&self) -> Attributes {
+        let roles = self.session.as_ref().map(|session| session.broker.roles()).unwrap_or_default();
+        Attributes { roles, address: Some(self.from) }
+    }
+
     /// The front-end that the caller has reached.
     pub(super) const fn state(&self) -> &AdminState {
         &self.state
@@ -112,7 +123,7 @@ impl HttpCaller {
     /// changes.
     pub(crate) fn viewing(&self) -> Result<Arc<Broker>, Problem> {
         match (&self.session, self.state.without_login) {
-            (Some(session), _) => Ok(Arc::clone(&session.broker)),
+            (Some(session), _) => Ok(session.broker.at(self.from)),
             (None, WithoutLogin::View | WithoutLogin::Anonymous) => Ok(Arc::clone(&self.state.broker)),
             (None, WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
         }
@@ -122,8 +133,10 @@ impl HttpCaller {
     pub(crate) fn acting(&self) -> Result<Arc<Broker>, Problem> {
         match (&self.session, self.state.without_login) {
             (Some(_), _) if self.state.broker.is_cut_off() => Err(Refusal::UsersUnconfirmed.into()),
-            (Some(session), _) => Ok(Arc::clone(&session.broker)),
-            (None, WithoutLogin::Anonymous) => Ok(self.state.broker.serve_as(Principal::Anonymous)),
+            (Some(session), _) => Ok(session.broker.at(self.from)),
+            (None, WithoutLogin::Anonymous) => {
+                Ok(self.state.broker.serve_from(Principal::Anonymous, Some((self.from, 0).into())))
+            }
             (None, WithoutLogin::View | WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
         }
     }
@@ -171,6 +184,27 @@ impl HttpCaller {
         Ok(self.cookie(&secret, SESSION_LIFETIME.as_secs()))
     }
 
+    /// As [`HttpCaller::log_in`], for a browser that returns from the OIDC provider.
+    pub(super) async fn sign_on(&self, verified: Verified<'_>) -> Result<HeaderValue, Problem> {
+        let secret = self.state.logins.sign_on(self.from, verified).await?;
+        drop(self.log_out());
+        Ok(self.cookie(&secret, TOKEN_SESSION_MAX.as_secs()))
+    }
+
+    /// The value of `Set-Cookie` for the way to the provider and back.
+    pub(super) fn set_flow_cookie(&self, value: &str, seconds: u64) -> HeaderValue {
+        self.set_cookie(&self.flow_cookie_name(), value, seconds, "Lax")
+    }
+
+    /// The value of that cookie. It is empty if the request lacks it.
+    pub(super) fn flow_cookie(&self, headers: &HeaderMap) -> String {
+        cookies(headers, &self.flow_cookie_name()).next().unwrap_or_default().to_owned()
+    }
+
+    fn flow_cookie_name(&self) -> String {
+        format!("{}-oidc", self.state.cookie)
+    }
+
     /// Ends the session, if there is one. Returns the value of `Set-Cookie`.
     pub(crate) fn log_out(&self) -> HeaderValue {
         if let Some(session) = &self.session {
@@ -180,11 +214,22 @@ impl HttpCaller {
     }
 
     fn cookie(&self, secret: &str, seconds: u64) -> HeaderValue {
-        let (name, secure) = (&self.state.cookie, if self.state.tls.is_some() { "; Secure" } else { "" });
-        let text = format!("{name}={secret}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+        self.set_cookie(&self.state.cookie, secret, seconds, "Strict")
+    }
+
+    fn set_cookie(&self, name: &str, value: &str, seconds: u64, same_site: &str) -> HeaderValue {
+        let secure = if self.state.tls.is_some() { "; Secure" } else { "" };
+        let text =
+            format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite={same_site}{secure}");
         // The text has only visible ASCII characters.
         HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static(""))
     }
+}
+
+/// The token in an `Authorization` header.
+pub(super) fn bearer(value: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// User and password in an `Authorization` header.

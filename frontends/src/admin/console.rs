@@ -15,6 +15,7 @@ mod contents;
 mod layout;
 mod pages;
 mod plots;
+mod sign_on;
 mod stream;
 mod text;
 mod verdict;
@@ -62,6 +63,8 @@ pub(super) fn router() -> Router<AdminState> {
     let mut router = Router::new()
         .route("/", get(overview))
         .route("/console", get(async || Redirect::to("/")))
+        .route(sign_on::BEGIN_PATH, get(sign_on::begin))
+        .route(crate::tokens::RETURN_PATH, get(sign_on::finish))
         .route("/console/{page}", get(show).post(submit))
         .route("/console/live/{page}", get(follow));
     for (path, content_type, content) in ASSETS {

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::caller::HttpCaller;
+use super::caller::{HttpCaller, bearer};
 use super::listener::{Connection, LacksTls};
 use super::problem::{Problem, Refusal};
 use super::{AdminState, Purpose, hosts};
@@ -73,12 +73,19 @@ pub(super) async fn guard(State(state): State<AdminState>, request: Request, nex
     state.broker.counts().admin_requests.inc();
     let is_browser =
         request.headers().contains_key(FETCH_SITE) || request.headers().contains_key(header::ORIGIN);
+    let has_token = request.headers().get(header::AUTHORIZATION).and_then(bearer).is_some();
+    let accepts_tokens = state.broker.access().tokens().is_some();
     let mut response = pass(state, request, next).await.unwrap_or_else(Problem::into_response);
     // A browser would ask for the password itself, and send it from then on without any way to log out.
     let is_html = has_type(response.headers(), "text/html");
     if response.status() == StatusCode::UNAUTHORIZED && !is_browser && !is_html {
         let challenge = HeaderValue::from_static("Basic realm=\"tidelog\", charset=\"UTF-8\"");
         response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        if accepts_tokens {
+            let challenge =
+                if has_token { "Bearer error=\"invalid_token\"" } else { "Bearer realm=\"tidelog\"" };
+            response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+        }
     }
     for (name, value) in HEADERS {
         response

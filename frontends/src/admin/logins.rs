@@ -1,4 +1,4 @@
-//! Passwords and sessions.
+//! Passwords, tokens and sessions.
 //!
 //! 1. Each attempt takes one of the places of its address. After a wrong password the place stays taken for
 //!    [`PENALTY`], also if the client has gone. So one machine can guess only slowly, and cannot keep others out.
@@ -7,6 +7,8 @@
 //!    session too, so that it is hashed only once. The table has only hashes of these secrets.
 //! 4. A session ends after [`SESSION_LIFETIME`], when its user is removed or gets another password, and when too
 //!    many newer ones exist.
+//! 5. A bearer token is checked with each request, and is not in the table. A browser that returns from the OIDC provider
+//!    gets a session of [`TOKEN_SESSION_MAX`].
 //!
 //! Sessions are in the memory of one node. A restart ends them.
 
@@ -17,8 +19,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidelog_broker::{Broker, Hashing, Principal, Random as _, SystemRandom};
+use futures_util::future::BoxFuture;
+use tidelog_broker::{Broker, Hashing, Later, Principal, Random as _, SystemRandom};
 use tidelog_tls::scram::{ScramHash, ScramKeys};
+use tidelog_wire::protocol::{TokenError, TokenLogin};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -26,6 +30,7 @@ use super::forms::Forms;
 use super::problem::{Problem, Refusal};
 use crate::log_lines::Lines;
 use crate::login_limiter::{LoginLimiter, LoginPermit};
+use crate::tokens::TOKEN_SESSION_MAX;
 
 pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 pub(super) const PASSWORD_BYTES_MAX: usize = 1024;
@@ -43,6 +48,9 @@ const SHARED_USED_FORMS_MAX: usize = 1 << 16;
 const HASH: ScramHash = ScramHash::Sha256;
 const HASHING_ENDED: &str = "the thread that hashes a password has ended";
 
+/// Asks the OIDC provider who a browser is.
+pub(super) type Verified<'a> = BoxFuture<'a, Result<TokenLogin, TokenError>>;
+
 /// The logins of one listener.
 pub(super) struct Logins {
     broker: Arc<Broker>,
@@ -51,6 +59,8 @@ pub(super) struct Logins {
     key: [u8; 16],
     sessions: Mutex<BTreeMap<Vec<u8>, Arc<Session>>>,
     attempts: Arc<LoginLimiter>,
+    /// The same for logins at the provider, so that a slow one takes no place of a password.
+    sign_ons: Arc<LoginLimiter>,
     hashing: Hashing,
     /// Programs without a session take turns. So only one of their parallel first requests hashes the password.
     first_requests: tokio::sync::Mutex<()>,
@@ -64,19 +74,33 @@ pub(super) struct Session {
     pub(super) user: String,
     /// Has the permissions of the user.
     pub(super) broker: Arc<Broker>,
-    /// The keys that the password matched.
-    keys: ScramKeys,
+    /// The keys that the password matched. `None` for a token.
+    keys: Option<ScramKeys>,
     /// Its key in the table.
     id: Vec<u8>,
     began: Instant,
+    lifetime: Duration,
     forms: Forms,
     is_over: watch::Sender<bool>,
 }
 
 impl Session {
     pub(super) async fn ended(&self) {
-        // `self` has the sender, so this cannot fail.
-        drop(self.is_over.subscribe().wait_for(|is_over| *is_over).await);
+        let mut is_over = self.is_over.subscribe();
+        tokio::select! {
+            // `self` has the sender, so this cannot fail.
+            _ = is_over.wait_for(|is_over| *is_over) => {}
+            () = tokio::time::sleep_until(self.began + self.lifetime) => {}
+            () = self.user_changed() => {}
+        }
+    }
+
+    /// Completes once the name may belong to somebody else.
+    fn user_changed(&self) -> Later<()> {
+        match self.keys.clone() {
+            Some(keys) => self.broker.access().login_ended(self.user.clone(), keys),
+            None => self.broker.access().token_login_ended(self.user.clone()),
+        }
     }
 }
 
@@ -94,7 +118,7 @@ impl Logins {
             first_requests: tokio::sync::Mutex::default(),
             sessions: Mutex::default(),
             attempts: LoginLimiter::new(ATTEMPTS_MAX),
-
+            sign_ons: LoginLimiter::new(ATTEMPTS_MAX),
             forms: Forms::new(SystemRandom.number()?, SHARED_USED_FORMS_MAX),
             failures: Lines::default(),
         }))
@@ -112,9 +136,37 @@ impl Logins {
         password: String,
     ) -> Result<String, Problem> {
         let keys = self.check(self.enter(from)?, from, &user, password).await?;
-        let secret = format!("{:032x}", SystemRandom.number().map_err(Problem::bug)?);
-        self.begin(self.id("cookie", &secret), user, from, keys)?;
-        Ok(secret)
+        self.keep_for_browser(self.session(user, from, Some(keys), self.lifetime)?)
+    }
+
+    /// The same for a browser that returns from the OIDC provider. The penalty limits the requests that it causes there.
+    pub(super) async fn sign_on(
+        self: &Arc<Self>,
+        from: IpAddr,
+        verified: Verified<'_>,
+    ) -> Result<String, Problem> {
+        let place = self.sign_ons.enter(from).ok_or(Refusal::TooManyLogins)?;
+        tokio::spawn(tokio::time::sleep(PENALTY).map(|()| drop(place)).boxed());
+        let login = self.broker.access().admit_token(verified.await);
+        let session = Session { lifetime: TOKEN_SESSION_MAX, ..self.token_session(from, login)? };
+        tracing::info!(%from, user = session.user.as_str(), "a user has logged in to the console with single sign-on");
+        self.keep_for_browser(session)
+    }
+
+    /// The login of a request with a bearer token.
+    pub(super) async fn of_token(&self, from: IpAddr, token: &str) -> Result<Arc<Session>, Problem> {
+        self.token_session(from, self.broker.access().log_in_with_token(token).await).map(Arc::new)
+    }
+
+    fn token_session(&self, from: IpAddr, login: Result<TokenLogin, TokenError>) -> Result<Session, Problem> {
+        let TokenLogin { user, roles, valid_ms } = login.inspect_err(|reason| {
+            if let Some(hidden) = self.failures.next() {
+                tracing::warn!(%from, %reason, hidden, "a login at admin HTTP has failed");
+            }
+        })?;
+        let session = self.session(user, from, None, Duration::from_millis(valid_ms).min(self.lifetime))?;
+        session.broker.set_roles(roles);
+        Ok(session)
     }
 
     /// The session with this secret, unless it has ended.
@@ -144,7 +196,7 @@ impl Logins {
                 return Ok(session);
             }
             let keys = logins.check(place, from, &user, password).await?;
-            logins.begin(id, user, from, keys)
+            Ok(logins.keep(id, logins.session(user, from, Some(keys), logins.lifetime)?))
         };
         tokio::spawn(login.boxed()).await.map_err(Problem::bug)?
     }
@@ -203,18 +255,29 @@ impl Logins {
         answered.await.map_err(Problem::bug)?
     }
 
-    fn begin(
-        self: &Arc<Self>,
-        id: Vec<u8>,
+    /// A session that is not in the table.
+    fn session(
+        &self,
         user: String,
         from: IpAddr,
-        keys: ScramKeys,
-    ) -> Result<Arc<Session>, Problem> {
+        keys: Option<ScramKeys>,
+        lifetime: Duration,
+    ) -> Result<Session, Problem> {
         let forms = Forms::new(SystemRandom.number().map_err(Problem::bug)?, USED_FORMS_MAX);
         let broker = self.broker.serve_from(Principal::User(user.clone()), Some((from, 0).into()));
         let is_over = watch::Sender::new(false);
-        let session =
-            Arc::new(Session { user, broker, keys, id: id.clone(), began: Instant::now(), forms, is_over });
+        Ok(Session { user, broker, keys, id: Vec::new(), began: Instant::now(), lifetime, forms, is_over })
+    }
+
+    /// Returns the secret for the cookie.
+    fn keep_for_browser(self: &Arc<Self>, session: Session) -> Result<String, Problem> {
+        let secret = format!("{:032x}", SystemRandom.number().map_err(Problem::bug)?);
+        self.keep(self.id("cookie", &secret), session);
+        Ok(secret)
+    }
+
+    fn keep(self: &Arc<Self>, id: Vec<u8>, session: Session) -> Arc<Session> {
+        let session = Arc::new(Session { id: id.clone(), ..session });
         let mut sessions = self.sessions();
         let own: Vec<_> = sessions.values().filter(|other| other.user == session.user).collect();
         let oldest = if own.len() >= SESSIONS_PER_USER_MAX {
@@ -229,15 +292,13 @@ impl Logins {
         sessions.insert(id, Arc::clone(&session));
         drop(sessions);
         tokio::spawn(Arc::clone(self).end_in_time(Arc::clone(&session)));
-        Ok(session)
+        session
     }
 
     /// Ends the event streams of a session, and frees its memory, without waiting for its next request.
     async fn end_in_time(self: Arc<Self>, session: Arc<Session>) {
         tokio::select! {
             () = session.ended() => {}
-            () = tokio::time::sleep_until(session.began + self.lifetime) => {}
-            () = self.broker.access().login_ended(session.user.clone(), session.keys.clone()) => {}
             () = self.broker.stopped() => {}
         }
         self.end(&session);
@@ -246,8 +307,8 @@ impl Logins {
     fn find(&self, id: &[u8]) -> Option<Arc<Session>> {
         let session = self.sessions().get(id).cloned()?;
         // The session's own task may not have seen the newest catalogue yet.
-        let ended = self.broker.access().login_ended(session.user.clone(), session.keys.clone());
-        if tokio::task::unconstrained(ended).now_or_never().is_some() {
+        let has_changed = tokio::task::unconstrained(session.user_changed()).now_or_never().is_some();
+        if has_changed || session.began.elapsed() >= session.lifetime {
             self.end(&session);
             return None;
         }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::BrokerError;
 use tidelog_operations::OperationError;
-use tidelog_wire::protocol::{ErrorCode, ErrorReply, RequestError, Retry, as_cause};
+use tidelog_wire::protocol::{ErrorCode, ErrorReply, RequestError, Retry, TokenError, as_cause};
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,6 +190,19 @@ impl From<ErrorReply> for Problem {
             | ErrorCode::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self { status, message, login_helps: status == StatusCode::FORBIDDEN }
+    }
+}
+
+impl From<TokenError> for Problem {
+    fn from(error: TokenError) -> Self {
+        match error {
+            TokenError::Refused(message) => {
+                Self { status: StatusCode::UNAUTHORIZED, message, login_helps: true }
+            }
+            TokenError::Undecided(message) => {
+                Self { status: StatusCode::SERVICE_UNAVAILABLE, message, login_helps: false }
+            }
+        }
     }
 }
 

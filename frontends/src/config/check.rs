@@ -74,8 +74,23 @@ impl Configuration {
         self.check_zone()?;
         self.check_traces()?;
         self.check_schemas()?;
+        self.check_oidc()?;
         self.check_raft_dir()?;
+        self.check_encryption()?;
         self.check_raft()
+    }
+
+    fn check_encryption(&self) -> Result<(), ConfigError> {
+        let (settings, key) = (&self.settings, "encryption.key_file");
+        match (&settings.encryption_key_file, &settings.encryption_key_command) {
+            (Some(_), Some(_)) => {
+                self.reject(key, "`encryption.key_command` is given", "only one of the two")
+            }
+            (None, None) if settings.encryption_required => {
+                self.reject(key, "`encryption.required` is set", "a path, or `encryption.key_command`")
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Nodes only tell each other that a disk is full, not which one.

@@ -17,9 +17,9 @@ use tidelog_wire::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use super::error::ConfigError;
 use super::rules::{
-    ADDRESS, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, Millis, NODE_MAX, Number,
-    Optional, PRINCIPALS, Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, USER, YES_NO,
-    ZONE, ZONES,
+    ADDRESS, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, ISSUER_URL, JSON_POINTER,
+    Millis, NODE_MAX, Number, ORIGIN_URL, Optional, PRINCIPALS, Peers, PerListener, REACHED, REACHED_ADDRESS,
+    Ratio, Rule, SHELL_COMMAND, STORE_URL, TEXT, TEXTS, USER, USER_PREFIX, YES_NO, ZONE, ZONES,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -111,8 +111,9 @@ macro_rules! settings {
 fn read_one<R: Rule>(key: &'static str, text: Text, rule: &R) -> Result<R::Value, ConfigError> {
     rule.parse(&text.text).ok_or_else(|| ConfigError::BadValue {
         key,
-        // The message reaches logs and the doctor's bundle, so it omits the password of a URL.
+        // The message reaches logs and the doctor's bundle, so it omits a key command, and the password of a URL.
         value: match text.text.rsplit_once('@') {
+            _ if key == "encryption.key_command" => "…".to_owned(),
             Some((login, rest)) if login.contains(':') && !key.starts_with("access.") => format!("…@{rest}"),
             Some(_) | None => text.text,
         },
@@ -170,6 +171,28 @@ settings! {
     access_admins_when_cut_off: bool = "access.admins_when_cut_off", "true", YES_NO;
     #[doc = "File with the users that a new cluster begins with, and the keys of their passwords. `tidelog cluster init` writes it. It has no effect after the cluster was founded, or with `--bootstrap`."]
     access_first_users: Option<PathBuf> = "access.first_users", "", Optional(FilePath);
+    #[doc = "OpenID Connect provider whose tokens log in Kafka clients and HTTP requests, exactly as in their claim `iss`. Its discovery document names the keys. Use the same `oidc` settings on every node. Empty: no tokens."]
+    oidc_issuer: Option<String> = "oidc.issuer", "", Optional(ISSUER_URL);
+    #[doc = "Value that the claim `aud` of a token must have. `oidc.issuer` needs it."]
+    oidc_audience: Option<String> = "oidc.audience", "", Optional(TEXT);
+    #[doc = "Claim with the name of the user. Choose one that people cannot change themselves."]
+    oidc_user_claim: String = "oidc.user_claim", "sub", TEXT;
+    #[doc = "What comes before that name, so that the provider cannot name a user of the cluster. The subject `shop` becomes `user:sso.shop`."]
+    oidc_user_prefix: Option<String> = "oidc.user_prefix", "sso.", Optional(USER_PREFIX);
+    #[doc = "Where a token has its roles. Each value becomes `role:NAME` in rules. Empty: no roles."]
+    oidc_roles_claim: Option<String> = "oidc.roles_claim", "/groups", Optional(JSON_POINTER);
+    #[doc = "File with the provider's public keys (JWKS), for a node that cannot reach it. A change needs no restart. Empty: the node fetches them."]
+    oidc_jwks_file: Option<PathBuf> = "oidc.jwks_file", "", Optional(FilePath);
+    #[doc = "Certificates of the authorities that the node trusts for the provider (PEM). Empty: those of the operating system."]
+    oidc_ca: Option<PathBuf> = "oidc.ca", "", Optional(FilePath);
+    #[doc = "Id of the console's client at the provider. Empty: the console accepts only passwords."]
+    oidc_client_id: Option<String> = "oidc.console.client_id", "", Optional(TEXT);
+    #[doc = "File whose first line is the secret of that client. A new secret needs no restart. Empty: a public client."]
+    oidc_secret_file: Option<PathBuf> = "oidc.console.secret_file", "", Optional(FilePath);
+    #[doc = "Address at which browsers reach the console of this node. At the provider, allow it with `/console/oidc` as a redirect URI."]
+    oidc_console_url: Option<String> = "oidc.console.url", "", Optional(ORIGIN_URL);
+    #[doc = "Scopes that the console asks for, beside `openid`. Empty: those of `profile`, `email` and `groups` that the provider lists."]
+    oidc_scopes: BTreeSet<String> = "oidc.console.scopes", "", TEXTS;
     #[doc = "Host names that admin HTTP accepts, for example behind a proxy. IP addresses, `localhost` and the names in `admin.tls_cert` need no entry. Requests for other names are rejected, so that no web page can read the answers."]
     admin_hosts: BTreeSet<String> = "admin.hosts", "", HOST_NAMES;
     #[doc = "Certificate for admin HTTP (PEM), followed by those of its intermediate authorities. With it, admin HTTP demands TLS. It may be the certificate for Kafka clients."]
@@ -238,6 +261,14 @@ settings! {
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };
     #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. Use the same on every node."]
     archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);
+    #[doc = "File with the master keys for encryption at rest, one on each line. `tidelog keys generate` makes one. Keep it on another disk than the records. A change needs no restart. Empty: none."]
+    encryption_key_file: Option<PathBuf> = "encryption.key_file", "", Optional(FilePath);
+    #[doc = "Command that prints the master keys, instead of that file. It runs at the start and after SIGHUP. Empty: none."]
+    encryption_key_command: Option<String> = "encryption.key_command", "", Optional(SHELL_COMMAND);
+    #[doc = "Longest duration of that command in seconds."]
+    encryption_key_command_seconds: u64 = "encryption.key_command_seconds", "30", Number { min: 1, max: 600 };
+    #[doc = "Whether the cluster enables encryption by itself, with the first master key. A new cluster takes no record before that. One with plain records continues until all members have the key. Without it, run `tidelog keys enable`. Use the same on every node."]
+    encryption_required: bool = "encryption.required", "false", YES_NO;
     #[doc = "Largest accepted record batch, for channels without the setting `max.message.bytes`. The default is Kafka's."]
     batch_bytes: u64 = "limits.batch_bytes", "1048588", Bytes { min: 1 << 10, max: 16 << 20 };
     #[doc = "Resident memory that the node plans with. All its budgets and the number of connections follow from it. Empty: three quarters of the container's limit, or of the machine's RAM."]

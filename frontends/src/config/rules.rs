@@ -232,9 +232,46 @@ pub(super) const HTTP_URL: Parsed<String> = Parsed {
     allowed: "a URL that begins with http:// or https://, without a password",
 };
 
+pub(super) const SHELL_COMMAND: Parsed<String> = Parsed {
+    parse: |text| (!text.contains(['\0', '\n'])).then(|| text.to_owned()),
+    allowed: "one line for `/bin/sh -c`",
+};
+
 /// The user of a basic login of HTTP.
 pub(super) const USER: Parsed<String> =
     Parsed { parse: |text| (!text.contains(':')).then(|| text.to_owned()), allowed: "a name without `:`" };
+
+/// The URL of an OIDC provider.
+pub(super) const ISSUER_URL: Parsed<String> = Parsed {
+    parse: private_url,
+    allowed: "a URL that begins with https://, or with http:// for a loopback address",
+};
+/// The address of the console. Its links begin at the root.
+pub(super) const ORIGIN_URL: Parsed<String> = Parsed {
+    parse: |text| private_url(text).filter(|url| url.trim_end_matches('/').matches('/').count() == 2),
+    allowed: "a URL without a path that begins with https://, or with http:// for a loopback address",
+};
+pub(super) const TEXT: Parsed<String> = Parsed { parse: one_line, allowed: "a text" };
+pub(super) const TEXTS: List<String> =
+    List(Parsed { parse: one_line, allowed: "texts, separated by commas; in a file also a list" });
+pub(super) const JSON_POINTER: Parsed<String> = Parsed {
+    parse: |text| one_line(text).filter(|text| text.starts_with('/')),
+    allowed: "a JSON pointer such as /realm_access/roles, with ~1 for a / in a name",
+};
+pub(super) const USER_PREFIX: Parsed<String> = Parsed {
+    parse: |text| Principal::is_name(text).then(|| text.to_owned()),
+    allowed: "visible ASCII characters without `*` and `,`",
+};
+
+fn one_line(text: &str) -> Option<String> {
+    (!text.is_empty() && !text.contains(char::is_control)).then(|| text.to_owned())
+}
+
+fn private_url(text: &str) -> Option<String> {
+    let is_plain =
+        (text.starts_with("https://") || text.starts_with("http://")) && !text.contains(['?', '#']);
+    (is_plain && tidelog_oidc::is_private_url(text)).then(|| text.to_owned())
+}
 
 impl<T: ToString> Rule for Parsed<T> {
     type Value = T;
@@ -262,14 +299,20 @@ const LIST_MAX: usize = 100;
 const HOST_BYTES_MAX: usize = 253;
 
 /// Principals, as in the rules of the catalogue.
-pub(super) const PRINCIPALS: List<Principal> = List(Parsed::new(
-    "`anonymous`, `client:NAME` and `user:NAME`, separated by commas; a `*` at the end of a name stands for any rest; in \
+pub(super) const PRINCIPALS: List<Principal> = List(Parsed {
+    parse: administrator,
+    allowed: "`anonymous`, `client:NAME` and `user:NAME`, separated by commas; a `*` at the end of a name stands for any rest; in \
      a file also a list",
-));
+});
 pub(super) const HOST_NAMES: List<String> = List(Parsed {
     parse: host_name,
     allowed: "host names without ports, separated by commas, such as tidelog.example.com; in a file also a list",
 });
+
+/// No role, because no denial could stop the tokens that have it.
+fn administrator(text: &str) -> Option<Principal> {
+    text.parse().ok().filter(|principal| !matches!(principal, Principal::Role(_)))
+}
 
 pub(super) const ZONE: Parsed<String> = Parsed { parse: zone_name, allowed: ZONE_NAME_RULE };
 pub(super) const ZONES: List<String> = List(Parsed {

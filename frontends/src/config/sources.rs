@@ -137,15 +137,7 @@ pub(super) fn file(path: &Path, content: &str) -> Result<Layer, ConfigError> {
     })?;
     let mut reader = FileReader { path, content, layer: Layer::new() };
     for (name, value) in table.get_ref() {
-        let is_table_of_keys = KEYS.iter().any(|key| key.name.starts_with(&format!("{}.", name.get_ref())));
-        if is_table_of_keys && let Some(inner) = value.get_ref().as_table() {
-            for (inner_name, inner_value) in inner {
-                let full = format!("{}.{}", name.get_ref(), inner_name.get_ref());
-                reader.take(&full, inner_name.span().start, inner_value)?;
-            }
-        } else {
-            reader.take(name.get_ref(), name.span().start, value)?;
-        }
+        reader.take(name.get_ref(), name.span().start, value)?;
     }
     Ok(reader.layer)
 }
@@ -158,6 +150,15 @@ struct FileReader<'a> {
 
 impl FileReader<'_> {
     fn take(&mut self, name: &str, at: usize, value: &Spanned<DeValue<'_>>) -> Result<(), ConfigError> {
+        // The names of the keys limit the depth.
+        if KEYS.iter().any(|key| key.name.starts_with(&format!("{name}.")))
+            && let Some(table) = value.get_ref().as_table()
+        {
+            for (inner, value) in table {
+                self.take(&format!("{name}.{}", inner.get_ref()), inner.span().start, value)?;
+            }
+            return Ok(());
+        }
         let origin = Origin::File { path: self.path.to_owned(), line: line_of(self.content, at) };
         let Some(key) = Key::named(name) else {
             let suggestion = nearest(name, KEYS.iter().map(|key| key.name.to_owned()));

@@ -1,6 +1,7 @@
 //! The served APIs. Each has a file that translates its requests into calls of the broker, and the results into its
 //! response. This file passes each request to its API. The two APIs of the login are in `super::login`.
 
+mod authorized;
 mod configs;
 mod create_partitions;
 mod create_topics;

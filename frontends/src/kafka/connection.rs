@@ -1,6 +1,6 @@
 //! One connection: reads requests in order, and answers them in the same order.
 //!
-//! 1. The listener may demand TLS, and then a certificate or a password (`login`). Until then, the
+//! 1. The listener may demand TLS, and then a certificate, a password or a token (`login`). Until then, the
 //!    client can use little memory and time, and nothing else.
 //! 2. Produce requests start when they arrive, so a client may send many without waiting. Every other
 //!    request starts when its answer is next. A fetch that waits for records therefore delays the
@@ -11,6 +11,7 @@
 //! | does not complete TLS and login in time | closes the connection, and counts it as broken |
 //! | has no valid certificate, or a wrong password | closes the connection, and counts a failed login |
 //! | has a user that is removed or gets another password | closes the connection |
+//! | sends a request after the session of its token | answers the earlier ones, and closes the connection |
 //! | has a certificate that is revoked, or whose authority is dropped | closes the connection, and counts a failed login |
 //! | has a principal that has its share of the connections | closes the connection, and counts it as broken |
 //! | is connected to a node that is cut off | closes the connection, so that the client asks another node |
@@ -38,19 +39,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::{ApiKey, ApiVersionsRequest, DecodeError};
-use tidelog_wire::protocol::ClientProtocol;
+use tidelog_wire::protocol::{ClientProtocol, TokenLogin};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
-use super::login::{Denied, User, login};
+use super::login::{Denied, Intercepted, LoggedIn, TokenSession, User, login};
 use super::seldom::seldom;
 use super::sessions::Session;
 use super::share_sessions::ShareSession;
 use super::socket::{Layered, Socket};
-use super::throttling::{Throttle, is_unanswered};
+use super::throttling::{Throttle, arrival_of_head, is_unanswered};
 use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::connections::ShareInUse;
@@ -62,7 +63,7 @@ use tidelog_broker::{
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);
-/// Longest time for the end of a TLS connection.
+/// Longest time for the orderly end of a connection.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// The state that the requests of a connection share.
@@ -163,6 +164,10 @@ pub(super) enum Broken {
     BeforeLogin,
     #[error("its user was removed, or has a new password")]
     LoginEnded,
+    #[error("the session of its token has ended")]
+    SessionExpired,
+    #[error("its token may be good: {0}")]
+    Undecided(String),
     #[error("this node cannot confirm its catalogue: it has just started, or is cut off")]
     CutOff,
 }
@@ -194,6 +199,8 @@ enum Outgoing {
     Answer(Pending),
     /// The first byte of the next answer. The writer reports when it is sent.
     FirstByte(oneshot::Sender<()>),
+    /// The end of the sending side. The writer reports when all answers are sent.
+    Close(oneshot::Sender<()>),
 }
 
 /// An unanswered request. Holds its part of the memory for requests.
@@ -243,6 +250,10 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
         // The client has done nothing wrong, and the node logs the cause once.
         Err(End::Broken(Broken::CutOff)) => {
             shared.broker.counts().kafka_connections_refused.inc();
+        }
+        // Some clients never log in again, but reconnect.
+        Err(End::Broken(Broken::SessionExpired)) => {
+            shared.broker.counts().kafka_sessions_expired.inc();
         }
         Err(End::Broken(error)) => report_broken(&shared, from, &error),
         Err(End::Denied(reason)) => {
@@ -317,6 +328,30 @@ async fn enter<T>(arrival: &Arrival, entering: impl Future<Output = Result<T, En
     }
 }
 
+/// Returns who the client is, the end of that login, and what its token says. `user` is the holder of its certificate.
+async fn identify<R: Socket, W: AsyncWrite + Unpin>(
+    arrival: &Arrival,
+    read: &mut FrameReader<R>,
+    out: &mut Outbox<W>,
+    software: &mut ApiVersionsRequest,
+    user: Option<CertifiedUser>,
+) -> Result<(Principal, Later<()>, Option<TokenLogin>), End> {
+    if !arrival.listener.security.has_passwords() {
+        // The cluster does not know the users who have certificates.
+        let never: Later<()> = Box::pin(pending());
+        return Ok((user.map_or(Principal::Anonymous, |user| Principal::User(user.name)), never, None));
+    }
+    let access = arrival.shared.broker.access();
+    Ok(match enter(arrival, Box::pin(login(arrival, read, out, software))).await? {
+        LoggedIn::Password(User { name, keys }) => {
+            (Principal::User(name.clone()), access.login_ended(name, keys), None)
+        }
+        LoggedIn::Token(login) => {
+            (Principal::User(login.user.clone()), access.token_login_ended(login.user.clone()), Some(login))
+        }
+    })
+}
+
 /// Lets the client log in, and then serves its requests. `user` is the holder of its certificate.
 async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     read: R,
@@ -328,18 +363,13 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let limits = arrival.shared.settings.limits;
     let (mut read, mut out) = (FrameReader::new(read, limits.stall), Outbox::new(write, limits));
     let mut software = ApiVersionsRequest::default();
-    let (principal, login_ended): (Principal, Later<()>) = if arrival.listener.security.has_passwords() {
-        let User { name, keys } =
-            enter(&arrival, Box::pin(login(&arrival, &mut read, &mut out, &mut software))).await?;
-        (Principal::User(name.clone()), arrival.shared.broker.access().login_ended(name, keys))
-    } else {
-        // The cluster does not know the users who have certificates.
-        (user.map_or(Principal::Anonymous, |user| Principal::User(user.name)), Box::pin(pending()))
-    };
+    let (principal, login_ended, token) =
+        identify(&arrival, &mut read, &mut out, &mut software, user).await?;
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
     let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
     let broker = shared.broker.serve_from(principal, Some(from)).with_certificate(certificate);
+    let session = token.map(|login| Box::new(TokenSession::begin(&broker, login)));
     let _share = shared.connections.count_for(&broker).map_err(Broken::from)?;
     let response_budget = ConnectionBudget::new(limits.bytes, &shared.budget, broker.limited_client());
     let client = Arc::new(Client {
@@ -364,7 +394,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let mut throttle = Throttle::new(client.shared.draining.clone());
     let reading = async {
-        match read_requests(&client, &memory, &mut throttle, read, queue).await {
+        match read_requests(&client, &memory, &mut throttle, session, read, queue).await {
             // The node may still have to propose one of its batches again.
             Err(End::Gone) if client.pipeline.cannot_retry() => {
                 client.has_closed.send_replace(true);
@@ -404,6 +434,7 @@ async fn read_requests<R: Socket>(
     client: &Arc<Client>,
     memory: &ConnectionRequests,
     throttle: &mut Throttle,
+    mut session: Option<Box<TokenSession>>,
     mut read: FrameReader<R>,
     queue: mpsc::Sender<Outgoing>,
 ) -> Result<(), End> {
@@ -430,6 +461,7 @@ async fn read_requests<R: Socket>(
             return Ok(());
         }
         let bytes = read.size(limits.bytes).await?;
+        let arrived = if session.is_some() { Some(arrival_of_head(&mut read, bytes).await?) } else { None };
         let begin_answer = async {
             let (sender, sent) = oneshot::channel();
             queue.send(Outgoing::FirstByte(sender)).await.map_err(|_| End::Gone)?;
@@ -437,34 +469,71 @@ async fn read_requests<R: Socket>(
         };
         let admission = throttle.admit(&client.meter, &mut read, bytes, begin_answer, is_crowded).await?;
         let Ok(slot) = queue.reserve().await else { return Ok(()) };
-        let share = async {
-            let may_write = client.broker.may_write();
-            if !(may_write && client.pipeline.cannot_retry()) {
-                let share = memory.take_in_time(bytes, may_write, limits.stall).await;
-                if share.is_ok() || !may_write || !is_unanswered(&mut read, bytes).await {
-                    return share;
-                }
-            }
-            Ok(memory.take(bytes, true).await)
-        };
         let share = tokio::select! {
             biased;
-            share = share => share.map_err(Broken::Holding)?,
+            share = take_memory(client, memory, &mut read, bytes) => share.map_err(Broken::Holding)?,
             () = &mut finished => return Ok(()),
         };
+        if let Some((session, arrived)) = session.as_mut().zip(arrived) {
+            session.note_wait(arrived.elapsed());
+        }
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();
         let received = Instant::now();
+        if let Some(session) = session.as_mut().filter(|session| session.intercepts(&frame)) {
+            drop(slot);
+            let intercepted = Box::pin(session.intercept(&client.broker, frame)).await;
+            Box::pin(pass_on(intercepted, received, share, &queue, &mut read)).await?;
+            continue;
+        }
         // Boxed, so that an idle connection keeps no space for its state.
         let (api, reply) = threads.run(Box::pin(apis::begin(client, frame, admission)).as_mut()).await?;
-        slot.send(Outgoing::Answer(Pending {
-            reply: threads.run_later(reply),
-            api,
-            received,
-            _share: share,
-        }));
+        let reply = threads.run_later(match &session {
+            Some(session) => session.limit(api, reply),
+            None => reply,
+        });
+        slot.send(Outgoing::Answer(Pending { reply, api, received, _share: share }));
     }
     Ok(())
+}
+
+/// Waits for the memory of the request of `bytes` whose size was just read.
+async fn take_memory<R: Socket>(
+    client: &Client,
+    memory: &ConnectionRequests,
+    read: &mut FrameReader<R>,
+    bytes: usize,
+) -> Result<RequestShare, Stalled> {
+    let may_write = client.broker.may_write();
+    if !(may_write && client.pipeline.cannot_retry()) {
+        let share = memory.take_in_time(bytes, may_write, client.shared.settings.limits.stall).await;
+        if share.is_ok() || !may_write || !is_unanswered(read, bytes).await {
+            return share;
+        }
+    }
+    Ok(memory.take(bytes, true).await)
+}
+
+/// Puts what a session has decided behind the answers to all earlier requests.
+async fn pass_on<R: Socket>(
+    Intercepted { answer, end }: Intercepted,
+    received: Instant,
+    share: RequestShare,
+    queue: &mpsc::Sender<Outgoing>,
+    read: &mut FrameReader<R>,
+) -> Result<(), End> {
+    if let Some((api, parts)) = answer {
+        let reply = Box::pin(std::future::ready(Reply::Send(parts, None)));
+        let answer = Outgoing::Answer(Pending { reply, api, received, _share: share });
+        queue.send(answer).await.map_err(|_| End::Gone)?;
+    }
+    let Some(end) = end else { return Ok(()) };
+    let (sender, closed) = oneshot::channel();
+    queue.send(Outgoing::Close(sender)).await.map_err(|_| End::Gone)?;
+    closed.await.map_err(|_| End::Gone)?;
+    // A socket that closes with unread requests is reset, which may destroy the last answers.
+    timeout(FAREWELL_MAX, read.discard()).await.unwrap_or_default();
+    Err(end)
 }
 
 /// Writes the answers in the order of the requests.
@@ -486,6 +555,11 @@ async fn write_answers<W: AsyncWrite + Unpin>(
         out.outlives_client = pipeline.cannot_retry();
         let next = match next {
             Outgoing::Answer(next) => next,
+            Outgoing::Close(closed) => {
+                out.close().await?;
+                closed.send(()).unwrap_or_default();
+                continue;
+            }
             Outgoing::FirstByte(sent) => {
                 out.begin_answer().await?;
                 sent.send(()).unwrap_or_default();

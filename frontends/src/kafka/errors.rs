@@ -200,7 +200,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::BatchTooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
-        BrokerError::InvalidDeliveryTime { .. } | BrokerError::KeyReused => ErrorCode::INVALID_RECORD,
+        BrokerError::InvalidDeliveryTime { .. } | BrokerError::KeyReused { .. } => ErrorCode::INVALID_RECORD,
         BrokerError::LockLost { .. } => ErrorCode::INVALID_RECORD_STATE,
         BrokerError::NotSubscribed { .. } | BrokerError::ConsumerGroupExists { .. } => {
             ErrorCode::GROUP_ID_NOT_FOUND
@@ -217,6 +217,8 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::UnreadableRange { .. }
         | BrokerError::NotArchived { .. }
         | BrokerError::ReadFailed { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
+        // Consumers keep their position and retry. After `CORRUPT_MESSAGE`, applications often skip the batch.
+        BrokerError::UnknownKey { .. } | BrokerError::WrongTag { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         BrokerError::ChannelExists { .. } => ErrorCode::TOPIC_ALREADY_EXISTS,
         BrokerError::Mirrored { .. } | BrokerError::ReadOnly { .. } | BrokerError::Mirror(_) => {
             ErrorCode::POLICY_VIOLATION

@@ -47,6 +47,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         poll_fn(|context| self.read.poll_fill(context)).await
     }
 
+    /// Drops all bytes until the client closes its side.
+    pub(super) async fn discard(&mut self) {
+        drop(tokio::io::copy(&mut self.read, &mut tokio::io::sink()).await);
+    }
+
     /// Reads the size of a frame. Fails above `bytes_max`, before memory is allocated for the frame.
     pub(super) async fn size(&mut self, bytes_max: usize) -> Result<usize, End> {
         let mut prefix = [0; 4];

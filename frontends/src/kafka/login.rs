@@ -1,8 +1,8 @@
-//! The login of a client with a password, by SASL.
+//! The login of a client with a password or a token, by SASL.
 //!
 //! ```text
 //! Begun --handshake--> Chosen --first message of SCRAM--> Challenged --last message--> logged in
-//!                        '--------- PLAIN: user and password ---------------------------^
+//!                        '--------- PLAIN: user and password; OAUTHBEARER: token -------^
 //! ```
 //! Until then, the client may only ask for the versions of the APIs, choose a mechanism and log in.
 //! Its requests have at most [`KAFKA_FRAME_BYTES_BEFORE_LOGIN`], their number has a limit, and the
@@ -17,7 +17,9 @@
 //! | `mechanism` | the ways to log in, and which of them a listener offers |
 //! | `scram` | the messages of SCRAM-SHA-256 and SCRAM-SHA-512 |
 //! | `plain` | the message of PLAIN |
+//! | `bearer` | OAUTHBEARER, and the end and the renewal of its sessions |
 
+mod bearer;
 mod mechanism;
 mod plain;
 mod scram;
@@ -27,19 +29,21 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Hashing, LoginKeys, Random as _, SystemRandom, Users};
+use tidelog_broker::{Broker, Hashing, LoginKeys, Random as _, SystemRandom, Users};
 use tidelog_tls::scram::ScramKeys;
 use tidelog_wire::kafka::{
     ApiVersionsRequest, ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
 };
 use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
+use tidelog_wire::protocol::TokenLogin;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
 use super::apis;
 use super::connection::{Arrival, Broken, End};
 use super::frames::{FrameReader, Outbox};
+pub(super) use bearer::{Intercepted, TokenSession};
 use mechanism::Mechanism;
 use scram::{Challenge, ClientFirst};
 
@@ -59,7 +63,14 @@ pub(super) struct User {
     pub(super) keys: ScramKeys,
 }
 
-/// Why a client is not logged in. For the log of the node only.
+/// How a client has logged in.
+#[derive(Debug)]
+pub(super) enum LoggedIn {
+    Password(User),
+    Token(TokenLogin),
+}
+
+/// Why a client is not logged in. The client learns only the reason about a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denied {
     #[error("its certificate is not accepted: {0}")]
@@ -76,6 +87,8 @@ pub(super) enum Denied {
     UnknownUser,
     #[error("wrong password of user `{user}`")]
     WrongPassword { user: String },
+    #[error("{0}")]
+    Token(String),
 }
 
 /// How far a login is.
@@ -131,7 +144,7 @@ impl Login {
         message: &[u8],
     ) -> Result<Next, Denied> {
         let (name, LoginKeys { keys, is_known }, proved) = match self {
-            Self::Begun => return Err(Denied::Malformed),
+            Self::Begun | Self::Chosen(Mechanism::Bearer) => return Err(Denied::Malformed),
             Self::Chosen(Mechanism::Plain) => {
                 let (name, password) = plain::parse(message)?;
                 let found = users.find_any(&name);
@@ -165,26 +178,17 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     read: &mut FrameReader<R>,
     out: &mut Outbox<W>,
     software: &mut ApiVersionsRequest,
-) -> Result<User, End> {
+) -> Result<LoggedIn, End> {
     let shared = &arrival.shared;
-    let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local);
+    let has_provider = shared.broker.access().tokens().is_some();
+    let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local, has_provider);
     let random = SystemRandom.number()?;
     let users = shared.broker.access().users().ok_or(Broken::UnknownUsers)?;
     let mut login = Login::Begun;
     let mut knows_all_users = true;
     for _ in 0..REQUESTS_MAX {
-        if !read.is_next().await? {
-            return Err(End::Gone);
-        }
-        let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
-        let frame = read.body(bytes, None).await?;
-        shared.broker.counts().kafka_requests.inc();
-        let header = decode_header(&frame).map_err(Broken::from)?;
-        // Before the decoder sees the request.
-        if !apis::BEFORE_LOGIN.contains(&header.api) {
-            return Err(Broken::BeforeLogin.into());
-        }
-        match decode_request(frame).map_err(Broken::from)? {
+        let (header, request) = receive(&shared.broker, read).await?;
+        match request {
             Request::ApiVersions(request) => {
                 *software = request;
                 let versions = apis::api_versions(&shared.broker, header.version);
@@ -192,14 +196,24 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
             }
             Request::SaslHandshake(request) => {
                 let (response, chosen) = login.choose(&offered, header.version, &request);
+                // Before the answer: all clients retry if the connection closes here, but not all do later.
+                if matches!(chosen, Ok(Login::Chosen(Mechanism::Bearer))) {
+                    bearer::check_keys(&shared.broker).await?;
+                }
+                // Another node may have added the user a moment ago.
+                knows_all_users = chosen.is_ok() && shared.broker.catch_up_catalogue().await;
                 send(out, &header, &Response::SaslHandshake(response)).await?;
                 login = chosen.map_err(End::Denied)?;
             }
-            Request::SaslAuthenticate(request) => {
-                if matches!(login, Login::Chosen(_)) {
-                    // Another node may have added the user a moment ago.
-                    knows_all_users = shared.broker.catch_up_catalogue().await;
+            Request::SaslAuthenticate(request) if matches!(login, Login::Chosen(Mechanism::Bearer)) => {
+                let judged = bearer::authenticate(&shared.broker, &request.auth_bytes.0).await?;
+                match &judged {
+                    Ok(login) => send(out, &header, &bearer::accepted(login)).await?,
+                    Err(denied) => send(out, &header, &refused(denied).await).await?,
                 }
+                return judged.map(LoggedIn::Token).map_err(End::Denied);
+            }
+            Request::SaslAuthenticate(request) => {
                 let next = login.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
                 // The node may know removed users and old passwords.
                 if shared.broker.is_cut_off() {
@@ -212,13 +226,12 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     }
                     Ok(Next::LoggedIn { user, message }) => {
                         send(out, &header, &accepted(message)).await?;
-                        return Ok(user);
+                        return Ok(LoggedIn::Password(user));
                     }
                     // Clients give up after a denial. They retry after a closed connection.
                     Err(_) if !knows_all_users => return Err(Broken::UnknownUsers.into()),
                     Err(denied) => {
-                        sleep(DENIAL_PAUSE).await;
-                        send(out, &header, &refused()).await?;
+                        send(out, &header, &refused(&denied).await).await?;
                         return Err(End::Denied(denied));
                     }
                 }
@@ -227,6 +240,24 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
     }
     Err(Broken::LongLogin.into())
+}
+
+async fn receive<R: AsyncRead + Unpin>(
+    broker: &Broker,
+    read: &mut FrameReader<R>,
+) -> Result<(RequestHeader, Request), End> {
+    if !read.is_next().await? {
+        return Err(End::Gone);
+    }
+    let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
+    let frame = read.body(bytes, None).await?;
+    broker.counts().kafka_requests.inc();
+    let header = decode_header(&frame).map_err(Broken::from)?;
+    // Before the decoder sees the request.
+    if !apis::BEFORE_LOGIN.contains(&header.api) {
+        return Err(Broken::BeforeLogin.into());
+    }
+    Ok((header, decode_request(frame).map_err(Broken::from)?))
 }
 
 async fn send<W: AsyncWrite + Unpin>(
@@ -244,10 +275,13 @@ fn accepted(message: String) -> Response {
     Response::SaslAuthenticate(SaslAuthenticateResponse { auth_bytes, ..SaslAuthenticateResponse::default() })
 }
 
-fn refused() -> Response {
+/// Pauses, and returns the answer to a failed login.
+async fn refused(denied: &Denied) -> Response {
+    sleep(DENIAL_PAUSE).await;
+    let reason = if let Denied::Token(reason) = denied { reason.as_str() } else { DENIAL };
     Response::SaslAuthenticate(SaslAuthenticateResponse {
         error_code: ErrorCode::SASL_AUTHENTICATION_FAILED,
-        error_message: Some(DENIAL.to_owned()),
+        error_message: Some(reason.to_owned()),
         ..SaslAuthenticateResponse::default()
     })
 }

@@ -171,6 +171,15 @@ async fn released(draining: &mut watch::Receiver<bool>, is_crowded: Option<impl 
     }
 }
 
+/// Waits for the first part of the request of `bytes` whose size was just read. Only a later wait is the node's doing.
+pub(super) async fn arrival_of_head<R: Socket>(
+    read: &mut FrameReader<R>,
+    bytes: usize,
+) -> Result<Instant, End> {
+    read.peek(bytes.min(HEAD_BYTES)).await?;
+    Ok(Instant::now())
+}
+
 /// Whether the request of `bytes` whose size was just read has `acks=0`. After false, close the connection.
 pub(super) async fn is_unanswered<R: Socket>(read: &mut FrameReader<R>, bytes: usize) -> bool {
     let Ok(Ok(head)) = timeout(Duration::ZERO, read.peek(bytes.min(HEAD_BYTES))).await else { return false };

@@ -6,12 +6,14 @@
 //! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CLOSE_CERTIFICATE`] and the error as text |
 //! | no hello within [`NativeLimits::hello`](super::NativeLimits::hello) | closes the connection with [`CLOSE_NOT_GREETED`] |
 //! | a certificate whose holder has its share of the connections | closes with [`CLOSE_NOT_GREETED`] and the reason as text |
+//! | a request from another IP address than its handshake, unless it is an administrator | closes with [`CLOSE_MOVED`] |
 //! | other bytes than a hello | closes with [`CLOSE_PROTOCOL`] and the error as text |
 //! | a hello without a common version | answers with its own versions, then closes with [`CLOSE_PROTOCOL`] |
 //! | a frame with impossible lengths | closes with [`CLOSE_PROTOCOL`] and the error as text |
 //! | a request that holds memory without progress | closes with [`CLOSE_STALLED`] |
 //! | too few acknowledgements for a response that holds memory | closes with [`CLOSE_STALLED`] |
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,8 +31,8 @@ use tokio::time::timeout;
 
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{
-    CLOSE_CERTIFICATE, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, FRAME_BYTES_MAX, Shared,
-    WRITER_WINDOW_STREAMS, window,
+    CLOSE_CERTIFICATE, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, FRAME_BYTES_MAX,
+    Shared, WRITER_WINDOW_STREAMS, window,
 };
 use crate::budget::{ConnectionBudget, ConnectionRequests, Stalled};
 use crate::thread_shares::ThreadShare;
@@ -47,6 +49,8 @@ const HELLO_LIMITS: FrameLimits = FrameLimits { header_bytes_max: TEXT_BYTES_MAX
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) connection: Connection,
+    /// The address that the handshake has proven.
+    from: SocketAddr,
     pub(super) shared: Arc<Shared>,
     /// Allows what the holder of the client's certificate may do.
     pub(super) broker: Arc<Broker>,
@@ -67,14 +71,19 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn new(connection: Connection, holder: &Holder, certificate: CertificateId, shared: Arc<Shared>) -> Self {
+    fn new(
+        connection: Connection,
+        from: SocketAddr,
+        holder: &Holder,
+        certificate: CertificateId,
+        shared: Arc<Shared>,
+    ) -> Self {
         let bytes = shared.limits.bytes.max(FRAME_BYTES_MAX);
         let requests = Arc::new(Semaphore::new(shared.limits.requests));
         let (broker, client) = match holder {
-            Holder::Client(name) => (
-                shared.broker.serve_from(Principal::Client(name.clone()), Some(connection.remote_address())),
-                name.clone(),
-            ),
+            Holder::Client(name) => {
+                (shared.broker.serve_from(Principal::Client(name.clone()), Some(from)), name.clone())
+            }
             // Nodes are part of the cluster.
             Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
         };
@@ -84,7 +93,7 @@ impl Peer {
         let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
         let meter = broker.access().meter();
         let threads = shared.threads.of(broker.limited_client());
-        Self { connection, shared, broker, meter, requests, memory, threads, is_writer, budget, origin }
+        Self { connection, from, shared, broker, meter, requests, memory, threads, is_writer, budget, origin }
     }
 
     /// Completes when a request or a response holds memory of the node without progress.
@@ -94,6 +103,16 @@ impl Peer {
             stalled = self.memory.stalled(limits.stall) => stalled,
             stalled = self.budget.stalled(limits.stall, limits.answer_longest()) => stalled,
         }
+    }
+
+    /// Closes the connection if its client has moved. QUIC delivers requests from a new address before it has proven that, so
+    /// rules must not follow it.
+    pub(super) fn check_address(&self) -> Result<(), StreamEnd> {
+        if self.broker.limited_client().is_none() || self.connection.remote_address().ip() == self.from.ip() {
+            return Ok(());
+        }
+        close(&self.connection, CLOSE_MOVED, "the client has another IP address now: connect again");
+        Err(StreamEnd::Gone)
     }
 
     /// Widens the receive window once the client may write.
@@ -137,7 +156,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
                 return close(&connection, CLOSE_PROTOCOL, &error.to_string());
             }
         };
-    let peer = Arc::new(Peer::new(connection.clone(), &holder, certificate.id, Arc::clone(&shared)));
+    let peer = Arc::new(Peer::new(connection.clone(), from, &holder, certificate.id, Arc::clone(&shared)));
     let _share = match shared.connections.count_for(&peer.broker) {
         Ok(share) => share,
         Err(error) => {

@@ -411,6 +411,7 @@ async fn take(
         _ = finishing.wait_for(|finishing| *finishing) => None,
     };
     let Some((frame, share)) = next else { return Ok(false) };
+    peer.check_address()?;
     // The semaphore is never closed.
     let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
     let under_way = UnderWay::new(peer, slot, share);

@@ -78,7 +78,7 @@ async fn serve_with(limits: NativeLimits) -> Served {
 /// A minimal client that only knows the frames of the protocol.
 struct Client {
     connection: Connection,
-    _endpoint: Endpoint,
+    endpoint: Endpoint,
 }
 
 impl Client {
@@ -92,7 +92,7 @@ impl Client {
         let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
         let name = tidelog_tls::node_name(NodeId(0), CLUSTER);
         let connection = endpoint.connect_with(config, address, &name).unwrap().await?;
-        Ok(Self { connection, _endpoint: endpoint })
+        Ok(Self { connection, endpoint })
     }
 
     /// Sends raw bytes on a new stream.
@@ -502,4 +502,16 @@ async fn a_client_that_does_not_read_cannot_keep_a_node_from_stopping() {
     served.broker.begin_stop();
     let stopping = served.front_end.stop(Duration::from_millis(300));
     tokio::time::timeout(Duration::from_secs(10), stopping).await.expect("it stops");
+}
+
+#[tokio::test]
+async fn a_client_cannot_take_its_connection_to_another_address() {
+    let served = serve().await;
+    let own = credentials(&served.authority, &served.authority.issue_client("limited").unwrap());
+    let config = tidelog_tls::client_config(&own, Protocol::Native).unwrap();
+    let client = Client::connect_with(served.address, config).await.unwrap();
+    let mut pipeline = client.greet().await;
+    client.endpoint.rebind(UdpSocket::bind("127.0.0.2:0").unwrap()).unwrap();
+    pipeline.send(1, &Request::InitProducer, &[]).await;
+    assert_eq!(client.closed().await.0, CLOSE_MOVED.into_inner());
 }

@@ -45,6 +45,7 @@ pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
     let keys = [
         (&settings.kafka_tls_key, "the private key for Kafka clients"),
         (&settings.admin_tls_key, "the private key for admin HTTP"),
+        (&settings.encryption_key_file, "the master keys"),
     ];
     let keys = keys.map(|(key, what)| exposed(key.as_ref()?, what, "600"));
     for exposed in found.into_iter().chain(keys).flatten() {

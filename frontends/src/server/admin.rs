@@ -7,6 +7,7 @@ use tidelog_broker::Broker;
 use tidelog_tls::HostCredentials;
 use tidelog_wire::address::Host;
 
+use super::oidc::Oidc;
 use crate::StartError;
 use crate::admin::{AdminFrontEnd, AdminSettings, Purpose};
 use crate::config::{Configuration, Endpoints};
@@ -26,6 +27,7 @@ pub(super) fn start(
     endpoints: &Endpoints,
     sockets: HttpSockets,
     tls: Option<HostCredentials>,
+    oidc: &Oidc,
 ) -> Result<Vec<AdminFrontEnd>, StartError> {
     if let Some(tls) = &tls {
         broker.access().attach_admin_certificate(tls.clone());
@@ -34,6 +36,9 @@ pub(super) fn start(
     if let Host::Name(name) = configuration.advertised_admin(endpoints.admin).host() {
         hosts.insert(name.as_str().to_ascii_lowercase());
     }
+    let console =
+        configuration.settings.oidc_console_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
+    hosts.extend(console.as_ref().and_then(hyper::Uri::host).map(str::to_ascii_lowercase));
     let public = AdminSettings { hosts: hosts.clone(), ..AdminSettings::default() };
     let probes = |socket| AdminFrontEnd::start(Arc::clone(broker), socket, public, Purpose::Probes);
     let probes = sockets.metrics.map(probes).transpose()?;
@@ -43,6 +48,7 @@ pub(super) fn start(
         tls,
         has_anonymous_clients: kafka.any(|security| security == Security::Plaintext),
         archive_url: configuration.settings.archive_url.clone(),
+        sign_on: oidc.console.clone(),
     };
     let admin = AdminFrontEnd::start(Arc::clone(broker), sockets.admin, settings, Purpose::Everything)?;
     Ok([admin].into_iter().chain(probes).collect())

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use tidelog_engine::directory::identity::IdentityError;
+use tidelog_engine::encryption::KeySourceError;
 use tidelog_tls::TlsError;
 use tidelog_wire::ids::NodeId;
 
@@ -41,6 +42,17 @@ pub(crate) enum ServerError {
         "E2292 no authority can verify the schema registry: {reason}; set `schemas.ca` to the certificate of its authority"
     )]
     RegistryTls { reason: String },
+    #[error(
+        "E2730 no authority can verify the OIDC provider: {reason}; set `oidc.ca` to the certificate of its authority"
+    )]
+    ProviderTls { reason: String },
+    #[error(
+        "E2642 {path}: the master keys are inside of {folder}, so each copy of the records has them too: move the file to \
+         another disk, and correct `encryption.key_file`"
+    )]
+    KeysBesideRecords { path: PathBuf, folder: PathBuf },
+    #[error(transparent)]
+    KeySource(#[from] KeySourceError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -65,7 +77,11 @@ impl ServerError {
         use tidelog_node::runtime::StartError::Thread;
         matches!(
             self,
-            Self::Address { .. } | Self::FrontEnd(_) | Self::System { .. } | Self::Node(Thread { .. })
+            Self::Address { .. }
+                | Self::FrontEnd(_)
+                | Self::System { .. }
+                | Self::Node(Thread { .. })
+                | Self::KeySource(KeySourceError::Command { .. })
         )
     }
 }

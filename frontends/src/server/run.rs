@@ -1,7 +1,7 @@
 //! Starts and stops a node, step by step.
 //!
 //! Start:
-//! 1. Check data directory, certificates and addresses, without any change.
+//! 1. Check master keys, data directory, certificates and addresses, without any change.
 //! 2. Start admin HTTP, so that operators can watch the recovery.
 //! 3. Recover and join the cluster.
 //! 4. Accept native clients, and Kafka clients if `kafka.listen` is set.
@@ -25,9 +25,11 @@ use futures_util::future::join_all;
 use tidelog_archive::remote;
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_engine::directory::lock::{self, LockError};
+use tidelog_engine::encryption::MasterKeys;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::Node;
+use tidelog_node::keys::Encryption;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
     Addresses, ArchiveConfig, Fatal, NodeConfig, NodeHandle, Reformat, Start, SystemClock, TokioExecutor,
@@ -42,6 +44,7 @@ use super::directory;
 use super::error::ServerError;
 use super::kafka::{self, HostFiles};
 use super::machine::Machine;
+use super::master_keys::Loader;
 use super::ports::{self, Claimed};
 use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
@@ -209,6 +212,7 @@ impl Serving {
 struct Prepared {
     storage: Arc<dyn Storage>,
     start: Start,
+    master_keys: MasterKeys,
     credentials: Credentials,
     /// Their files.
     paths: PemPaths,
@@ -221,7 +225,11 @@ struct Prepared {
 }
 
 /// Checks data directory and certificates. Creates the certificates if none are configured.
-fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, ServerError> {
+fn prepare(
+    configuration: &Configuration,
+    mode: StartMode,
+    master_keys: MasterKeys,
+) -> Result<Prepared, ServerError> {
     let settings = &configuration.settings;
     let (node, data_dir) = (NodeId(settings.node), &settings.data_dir);
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
@@ -247,7 +255,16 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
     let host_credentials = host_files.map(|files| files.load(storage.as_ref())).transpose()?;
     let admin_credentials =
         HostFiles::of_admin(settings).map(|files| files.load(storage.as_ref())).transpose()?;
-    Ok(Prepared { storage, start, credentials, paths, client, host_credentials, admin_credentials })
+    Ok(Prepared {
+        storage,
+        start,
+        master_keys,
+        credentials,
+        paths,
+        client,
+        host_credentials,
+        admin_credentials,
+    })
 }
 
 /// Starts the node. `again` is set for a restart within this process.
@@ -260,8 +277,8 @@ async fn start(
 ) -> Result<Serving, ServerError> {
     let settings = &configuration.settings;
     // First of all, because the recovery may take long and SIGHUP must not end the process.
-    let hangups = signals::hangups()?;
-    let mut prepared = prepare(configuration, mode)?;
+    let (hangups, keys) = (signals::hangups()?, Loader::new(settings)?);
+    let mut prepared = prepare(configuration, mode, keys.load().await?)?;
     access::warn_of_others(settings, &prepared.paths.key);
     let wanted = configuration.endpoints();
     let claimed = match again {
@@ -274,19 +291,12 @@ async fn start(
     };
     let Claimed { endpoints, native, kafka, http } = claimed?;
     let metrics = Arc::new(NodeMetrics::default());
-    let admins = settings.access_admins.clone();
-    let broker = Broker::new(
-        NodeId(settings.node),
-        limits::of_requests(settings, capacity.memory),
-        admins,
-        Arc::clone(&metrics),
-        tidelog_broker::Effects::system(),
-    );
-    let broker = Arc::new(broker);
-    capacity.publish(broker.counts());
+    let broker = new_broker(settings, capacity, Arc::clone(&metrics));
     super::schemas::attach(&broker, settings)?;
+    let oidc = super::oidc::attach(&broker, settings)?;
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
-    let admin = admin::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
+    let admin =
+        admin::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone(), &oidc)?;
 
     let config = node_config(configuration, capacity.memory, &prepared, &endpoints, metrics)?;
     systemd.enter(Phase::Recovering(Arc::downgrade(&broker)));
@@ -295,10 +305,11 @@ async fn start(
         tracing::info!("recovery: {note}");
     }
     broker.attach(handle.clone());
+    oidc.keep_keys(Arc::clone(&broker));
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     #[cfg(feature = "otlp")]
     let traces = super::traces::Traces::start(&broker, settings)?;
-    spawn_tasks(&broker, &handle, configuration);
+    spawn_tasks(&broker, &handle, keys, configuration);
     let [of_native, of_kafka] = limits::of_connections(settings, capacity);
     let requests = limits::request_budget(&broker, capacity);
     let native = NativeFrontEnd::start(
@@ -324,8 +335,17 @@ async fn start(
     })
 }
 
+fn new_broker(settings: &Settings, capacity: &Capacity, metrics: Arc<NodeMetrics>) -> Arc<Broker> {
+    let (limits, admins) = (limits::of_requests(settings, capacity.memory), settings.access_admins.clone());
+    let broker =
+        Broker::new(NodeId(settings.node), limits, admins, metrics, tidelog_broker::Effects::system());
+    capacity.publish(broker.counts());
+    Arc::new(broker)
+}
+
 /// Starts the tasks that end by themselves when the node stops.
-fn spawn_tasks(broker: &Arc<Broker>, handle: &NodeHandle, configuration: &Configuration) {
+fn spawn_tasks(broker: &Arc<Broker>, handle: &NodeHandle, keys: Loader, configuration: &Configuration) {
+    tokio::spawn(keys.run(Arc::clone(broker)).boxed());
     let sources = Arc::new(SourceFiles::new(configuration.mirror_sources()));
     drop(tidelog_mirror::start(Arc::clone(broker), handle.clone(), sources));
     let (watching, naming) = (Arc::clone(broker), Arc::clone(broker));
@@ -471,6 +491,11 @@ fn node_config(
         connector: None,
         metrics,
         archive: archive(settings)?,
+        encryption: Encryption {
+            master_keys: prepared.master_keys.clone(),
+            required: settings.encryption_required,
+            ..Encryption::default()
+        },
         fatal: Fatal::new(end_process),
     })
 }

@@ -6,15 +6,13 @@
 //! The password is read for each request, so a new one needs no restart. It goes only to the configured address:
 //! the client follows no redirect and uses no proxy.
 
-use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use reqwest::Client;
 use reqwest::header::ACCEPT;
-use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, RequestBuilder};
 use tidelog_broker::{Broker, Decoded, Decoder, RecordPart, Schemas};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::runtime::{Clock as _, SystemClock};
@@ -22,6 +20,7 @@ use tidelog_schemas::{ANSWER_BYTES_MAX, Answer, Cache, Lookups, Registry};
 
 use super::credentials::read_text;
 use super::error::ServerError;
+use super::http;
 use crate::config::Settings;
 
 /// Does nothing without `schemas.registry`.
@@ -31,36 +30,12 @@ pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<(), ServerE
     if let Some((_, path)) = &login {
         read_text(&OsStorage, path)?;
     }
-    let (client, url) = (client(url, settings.schemas_ca.as_deref())?, url.trim_end_matches('/').to_owned());
+    let untrusted = |reason| ServerError::RegistryTls { reason };
+    let client = http::client(Client::builder().no_proxy(), url, settings.schemas_ca.as_deref(), untrusted)?;
+    let url = url.trim_end_matches('/').to_owned();
     let registry = HttpRegistry { client, url, login, clock: SystemClock::default() };
     broker.records().decode_with(Arc::new(NodeSchemas(Cache::new(registry))));
     Ok(())
-}
-
-fn client(url: &str, ca: Option<&Path>) -> Result<Client, ServerError> {
-    // The HTTP client uses the cryptography of the process. The archive may have chosen it already.
-    rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
-    // Lookups are rare. An idle connection that a firewall has dropped would look like an outage.
-    let client =
-        Client::builder().no_proxy().redirect(Policy::none()).pool_idle_timeout(Duration::from_secs(1));
-    let client = match ca {
-        Some(path) => {
-            let authorities = Certificate::from_pem_bundle(read_text(&OsStorage, path)?.as_bytes());
-            let authorities = authorities.ok().filter(|authorities| !authorities.is_empty());
-            let reason = format!("{} has no certificate in PEM", path.display());
-            client.tls_certs_only(authorities.ok_or(ServerError::RegistryTls { reason })?)
-        }
-        // A machine without authorities can still use plain HTTP.
-        None if url.starts_with("http:") => client.tls_certs_only([]),
-        None => client,
-    };
-    client.build().map_err(|error| ServerError::RegistryTls { reason: cause(error) })
-}
-
-/// The innermost cause, such as "connection refused".
-fn cause(error: reqwest::Error) -> String {
-    let error: &dyn Error = &error.without_url();
-    std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string()
 }
 
 #[derive(Debug)]
@@ -81,23 +56,12 @@ impl Registry for HttpRegistry {
                 read_text(&OsStorage, path).map_err(|_| "the node cannot read `schemas.password_file`")?;
             request = request.basic_auth(user, password.lines().next());
         }
-        receive(request).await.map_err(cause)
+        http::receive(request, ANSWER_BYTES_MAX).await.map(|(status, body)| Answer { status, body })
     }
 
     fn now(&self) -> Duration {
         self.clock.now()
     }
-}
-
-async fn receive(request: RequestBuilder) -> reqwest::Result<Answer> {
-    let mut response = request.send().await?;
-    let mut body = Vec::new();
-    while body.len() <= ANSWER_BYTES_MAX
-        && let Some(chunk) = response.chunk().await?
-    {
-        body.extend_from_slice(&chunk);
-    }
-    Ok(Answer { status: response.status().as_u16(), body })
 }
 
 #[derive(Debug)]

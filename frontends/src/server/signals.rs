@@ -1,5 +1,5 @@
 //! Signals. The first SIGTERM or SIGINT starts a graceful stop, the second one stops at once. After
-//! SIGHUP the node reads its certificates again.
+//! SIGHUP the node reads its certificates and master keys again.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

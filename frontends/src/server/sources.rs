@@ -139,7 +139,7 @@ fn error_of(name: &str, fault: Fault) -> SourceError {
         Fault::Refused { address, api, code, .. } if api == ApiKey::ApiVersions || code.is_transient() => {
             SourceError::Refused { name, api, subject: address, code }
         }
-        Fault::Refused { .. } | Fault::Unproven { .. } => {
+        Fault::Refused { .. } | Fault::Unproven { .. } | Fault::Token { .. } => {
             SourceError::Login { name, cause: fault.to_string() }
         }
     }

@@ -129,9 +129,10 @@ impl Answer {
                 return thinned(Some(found.leader_epoch));
             }
         }
+        // A halt stores this text unencrypted, so it has no checksum. That would reveal a short record.
         let evidence = format!(
-            "its batch at offset {} has the checksum {:#010x}, expected {:#010x} at offset {base}",
-            found.base_offset, found.crc, ours.crc
+            "its batch at offset {} differs from that of the copy at offset {base}",
+            found.base_offset
         );
         Err(Fault::Diverged { end, evidence })
     }
@@ -244,9 +245,7 @@ fn take_batch(rest: &mut Bytes, must_be_whole: bool) -> Result<Option<AnyBatch>,
         Err(BatchError::TooLarge { bytes, max }) => {
             return Err(format!("it has {bytes} bytes, the limit is {max}"));
         }
-        Err(BatchError::Crc { found, expected }) => {
-            return Err(format!("its bytes have the checksum {found:#010x}, expected {expected:#010x}"));
-        }
+        Err(BatchError::Crc { .. }) => return Err("its bytes do not match its checksum".to_owned()),
         Err(error) => return Err(format!("its header is invalid ({error})")),
     };
     if batch.last_offset().is_none_or(|last| last >= offset(i64::MAX)) {

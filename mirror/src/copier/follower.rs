@@ -16,7 +16,7 @@ use tidelog_state::channels::settings::Setting;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{CopyNote, Fetched, Halt, LogMode, MirrorMarks, ModeRefusal, epoch_base_above};
 use tidelog_state::outcome::{Outcome, Refusal};
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset, TimestampMs};
 use tidelog_wire::kafka::{ApiKey, ErrorCode};
 use tidelog_wire::limits::KIB;
@@ -250,7 +250,7 @@ impl Follower {
         Ok(())
     }
 
-    /// `None` if only the archive has the offset, or if the source had no record for it.
+    /// The decrypted batch. `None` if only the archive has the offset, or if the source had no record for it.
     async fn batch_at(&self, offset: Offset) -> Result<Option<AnyBatch>, Fault> {
         let _turn = self.mirrors().copier.reading.lock().await;
         let (reader, _) = self.local()?;
@@ -259,11 +259,11 @@ impl Follower {
         }
         let read = self.mirrors().effects().blocking(async move { reader.read(offset, 1) }).await;
         let first = read.map_err(Fault::not_stored)?.map_err(Fault::not_stored)?.batches.into_iter().next();
-        let batch = first
-            .map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP))
-            .transpose()
-            .map_err(Fault::not_stored)?;
-        Ok(batch.filter(|batch| batch.last_offset() == Some(offset) && !is_filler(batch.header())))
+        let Some(bytes) = first else { return Ok(None) };
+        let stored = StoredBatch::parse(bytes, BatchLimits::CAP).map_err(Fault::not_stored)?;
+        let keys = self.mirrors().handle.keyring().keys(self.log.generation);
+        let batch = keys.decrypt(stored).map_err(Fault::not_stored)?;
+        Ok(Some(batch).filter(|batch| batch.last_offset() == Some(offset) && !is_filler(batch.header())))
     }
 
     /// Whether the topic is or was compacted, and for how many ms it keeps tombstones and markers.

@@ -6,7 +6,7 @@ use tidelog_state::access::ACLS_MAX;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::groups::{CLAIMS_MAX, CONSUMER_GROUPS_MAX, METADATA_BYTES_MAX};
 use tidelog_state::queues::SHARE_GROUPS_MAX;
-use tidelog_wire::access::{Operation, Principal};
+use tidelog_wire::access::{Effect, Principal};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::kafka::DescribeUserScramCredentialsRequest;
 use tidelog_wire::lengths::wide;
@@ -16,7 +16,7 @@ use crate::source::{SourceError, printable};
 use crate::sync::groups::{Group, Kind, Listing, Offsets};
 use crate::sync::problem::Problem;
 use crate::sync::queues;
-use crate::sync::rules::Scope;
+use crate::sync::rules::{Scope, fences};
 
 /// So many missing users are in one warning.
 const USERS_PER_WARNING: usize = 20;
@@ -102,9 +102,9 @@ impl Planner<'_> {
         scope.groups.extend(self.plan.groups.iter().chain(&self.plan.share_groups).cloned());
         let translated = scope.translate(&acls);
         let mut rules = Vec::new();
-        for ((principal, resource), operations) in &translated.rules {
-            rules.push(printable(&format!("{principal} {} {resource}", Operation::list_text(operations))));
-            if let Principal::User(name) = principal {
+        for (key, operations) in &translated.rules {
+            rules.push(printable(&key.with(operations.clone()).to_string()));
+            if let (Effect::Allow, Principal::User(name)) = (key.effect, &key.principal) {
                 users.insert(name.clone());
             }
         }
@@ -115,7 +115,9 @@ impl Planner<'_> {
         if self.spec.acls {
             let new = translated.rules.keys().filter(|key| !self.catalogue.acls().contains_key(*key)).count();
             self.check_limit("rules", wide(new), wide(self.catalogue.acls().len()), ACLS_MAX.into());
-            translated.left_out.into_iter().for_each(|problem| self.problems.warn(problem));
+            fences(&translated.rules, &translated.rules)
+                .chain(translated.inexact)
+                .for_each(|problem| self.problems.warn(problem));
             self.plan.rules = rules;
         } else if let Some((first, others)) = rules.split_first() {
             let acl = format!("{} (and {} more)", quoted(first), others.len());

@@ -76,17 +76,22 @@ pub(crate) enum Problem {
     #[error("E2555 group {}: {result}", quoted(group))]
     Group { group: String, result: &'static str },
     #[error(
-        "E2556 {} could not write to {} after the promotion, because the source has a denial: if that is only a fence, use \
-         `tidelog acl add` here; otherwise repeat `tidelog mirror create` without `--acls`, which keeps the copied rules",
-        quoted(principal),
-        quoted(resource)
+        "E2556 a denial of the source stops producers here, too: if it only fences them for their move, run \
+         `tidelog acl remove {rule}` on this cluster"
     )]
-    LockedOut { principal: String, resource: String },
+    Fence { rule: String },
+    #[error(
+        "E2557 no rule means the same as the ACL {acl}, so the mirror copies it as {rule}: if that denies too much, replace it \
+         with `tidelog acl`"
+    )]
+    Widened { acl: String, rule: String },
 }
 
 impl Problem {
     /// The codes for topics, settings and ACLs that this cluster lacks.
-    pub(crate) const LEFT_OUT: [&str; 4] = ["E2540", "E2541", "E2544", "E2545"];
+    pub(crate) const LEFT_OUT: [&str; 5] = ["E2540", "E2541", "E2544", "E2545", "E2557"];
+    /// The code of [`Problem::Fence`].
+    pub(crate) const FENCE: &str = "E2556";
 
     pub(crate) fn not_stored(what: impl Display, cause: impl Display) -> Self {
         Self::NotStored { what: what.to_string(), cause: as_cause(&cause.to_string()) }

@@ -1,16 +1,15 @@
 //! Copies ACLs, and never allows more than the source does.
 //!
-//! 1. An allowance is narrowed to the mirror's topics and groups. So `*` opens no other channel of this cluster.
-//! 2. Rules have no hosts, so an allowance for one host is left out.
-//! 3. Rules cannot deny. So an allowance loses each operation that a denial overlaps, from whichever host. Reading implies
-//!    describing, so a denial of the second takes the first away too.
-//! 4. Rules shrink before others grow.
+//! 1. A rule is narrowed to the mirror's topics and groups. So `*` opens and closes no other channel of this cluster.
+//! 2. A denial also covers its part of each copied allowance, with the names that do not exist yet.
+//! 3. Where no rule has the same meaning, an allowance is left out, and a denial is widened.
+//! 4. Denials arrive before allowances, and leave after them.
 //!
-//! Operators may close a promoted topic at the source. That must not lock out the clients that have moved. So a rule
-//! stays as it is once all its channels are promoted, and a denial for promoted topics takes nothing away.
+//! Operators may close a promoted topic at the source. That must not lock out the clients that have moved. So nothing new
+//! reaches a promoted channel, and a rule stays as it is once all its channels are promoted.
 //!
-//! Before a promotion, a denial may be a ban or a fence against producers. Only an operator knows, so it takes the permission
-//! away, and prevents a promotion that would leave its user without any way to write.
+//! Before a promotion, a denial may be a ban or a fence against producers. Only an operator knows. So it is copied, and
+//! [`fences`] names it in the plan, the status and the result of the promotion.
 //!
 //! Not here: which rules belong to a mirror (`tidelog_state::mirrors`).
 
@@ -21,23 +20,24 @@ use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::access::{Operation, Operations, Principal, Resource, ResourceKind};
+use tidelog_wire::access::{
+    Acl, Attributes, Effect, Operation, Operations, Principal, Resource, ResourceKind, RuleKey,
+};
 use tidelog_wire::ids::{ClusterId, GroupId};
 use tidelog_wire::kafka::bindings::{self, ALLOW, LITERAL, PREFIXED, WILDCARD};
 use tidelog_wire::kafka::{AclCreation, DescribeAclsResource};
-use tidelog_wire::protocol::{MirrorSpec, matches_pattern};
+use tidelog_wire::protocol::{MIRROR_PROBLEMS_MAX, MirrorSpec, matches_pattern};
 
 use super::Round;
 use super::problem::{Problem, Problems};
-use crate::source::SourceError;
+use crate::source::{SourceError, printable};
 
 /// The rules for the ACLs of a source.
 #[derive(Debug, Default)]
 pub(crate) struct Translated {
     pub(crate) rules: Acls,
-    pub(crate) left_out: Vec<Problem>,
-    /// The rules from which a denial has taken `write`.
-    denied_writers: BTreeSet<(Principal, Resource)>,
+    /// The ACLs that are left out or widened.
+    pub(crate) inexact: Vec<Problem>,
 }
 
 /// The names that the rules of a mirror may cover.
@@ -52,15 +52,15 @@ pub(crate) struct Scope {
     pub(crate) groups: BTreeSet<String>,
     /// The rules that the mirror has copied.
     pub(crate) copied: Acls,
-    /// Whether `User:NAME*` stands for all users with this prefix.
-    pub(crate) has_user_prefixes: bool,
+    /// Whether the source knows prefixes of users, roles, and ranges of addresses.
+    pub(crate) is_tidelog: bool,
 }
 
 impl Scope {
     pub(crate) fn of(catalogue: &Catalogue, name: &str, spec: &MirrorSpec, cluster_id: &str) -> Self {
         let copied = catalogue.mirror(name).map(|mirror| Acls::clone(&mirror.rules)).unwrap_or_default();
         let mut scope =
-            Self { spec: spec.clone(), copied, has_user_prefixes: is_tidelog(cluster_id), ..Self::default() };
+            Self { spec: spec.clone(), copied, is_tidelog: is_tidelog(cluster_id), ..Self::default() };
         for channel in catalogue.channels().filter(|channel| channel.is_live()) {
             let names = match catalogue.link(channel.generation).filter(|link| link.mirror == name) {
                 Some(link) if link.promotion.is_some() => &mut scope.promoted,
@@ -109,89 +109,113 @@ impl Scope {
     }
 
     pub(crate) fn translate(&self, acls: &[DescribeAclsResource]) -> Translated {
-        let (allowed, denied): (Vec<_>, Vec<_>) =
+        let (allowances, denials): (Vec<_>, Vec<_>) =
             bindings_in(acls).partition(|acl| acl.permission_type == ALLOW);
-        let denials: Vec<Denial<'_>> = denied.iter().filter_map(Denial::of).collect();
-        let mut all = Translated::default();
-        for acl in &allowed {
-            let mut leave_out =
-                |reason: String| all.left_out.push(Problem::Rule { acl: describe(acl), reason });
-            let resources = match bindings::resource(acl) {
-                Ok(resource) => self.narrow(resource),
-                Err(_) => {
-                    leave_out("no rule can name its resource".to_owned());
-                    continue;
-                }
+        let mut all = Translated { rules: self.copied.clone(), inexact: Vec::new() };
+        all.rules.retain(|key, _| self.is_promoted(&key.resource));
+        for acl in &allowances {
+            let Ok(resource) = bindings::resource(acl) else {
+                all.inexact.push(left_out(acl, "no rule can name its resource"));
+                continue;
             };
-            for resource in resources.into_iter().filter(|resource| !self.is_promoted(resource)) {
-                let Ok((principal, mut operations)) =
-                    allowance(acl, self.has_user_prefixes).map_err(|reason| leave_out(reason.to_owned()))
-                else {
-                    break;
-                };
-                let key = (principal, resource);
-                for denial in denials.iter().filter(|denial| denial.overlaps(&key.0, &key.1)) {
-                    let kept = self.copied.get(&key).filter(|_| self.is_promoted(&denial.resource));
-                    let before = operations.clone();
-                    operations
-                        .retain(|one| !denial.takes(*one) || kept.is_some_and(|kept| kept.contains(one)));
-                    if operations != before {
-                        let taken = &before - &operations;
-                        all.denied_writers.extend(taken.contains(&Operation::Write).then(|| key.clone()));
-                        let taken = Operation::list_text(&taken);
-                        leave_out(format!("the denial {} overlaps its part `{taken}`", describe(denial.acl)));
+            for resource in self.narrow(resource).into_iter().filter(|part| !self.is_promoted(part)) {
+                match self.allowance(acl, resource) {
+                    Ok(rule) => self.add(&mut all.rules, rule),
+                    Err(reason) => {
+                        all.inexact.push(left_out(acl, reason));
+                        break;
                     }
-                }
-                if !operations.is_empty() {
-                    all.rules.entry(key).or_default().extend(operations);
                 }
             }
         }
-        let frozen = self.copied.iter().filter(|((_, resource), _)| self.is_promoted(resource));
-        all.rules.extend(frozen.map(|(key, operations)| (key.clone(), operations.clone())));
+        let allowed = all
+            .rules
+            .keys()
+            .filter(|key| key.effect == Effect::Allow)
+            .map(|key| key.resource.clone())
+            .collect();
+        for acl in &denials {
+            if let Err(reason) = self.deny(acl, &allowed, &mut all) {
+                all.inexact.push(left_out(acl, reason));
+            }
+        }
         all
     }
-}
 
-/// A denial, for at least what it denies at the source.
-struct Denial<'a> {
-    acl: &'a AclCreation,
-    /// `None` if it may be about anybody.
-    user: Option<&'a str>,
-    resource: Resource,
-    operations: Operations,
-}
-
-impl<'a> Denial<'a> {
-    /// `None` if no copied rule can allow what it denies.
-    fn of(acl: &'a AclCreation) -> Option<Self> {
-        let all =
-            AclCreation { resource_name: WILDCARD.to_owned(), resource_pattern_type: LITERAL, ..acl.clone() };
-        let name = match acl.resource_pattern_type {
-            LITERAL => acl.resource_name.clone(),
-            PREFIXED => format!("{}*", acl.resource_name),
-            _ => WILDCARD.to_owned(),
+    /// Adds a rule. Its operations reach promoted channels only if the mirror has copied them before.
+    fn add(&self, rules: &mut Acls, rule: Acl) {
+        let (key, Acl { resource, mut operations, .. }) = (rule.key(), rule);
+        let mut insert = |name: &str, operations: Operations| {
+            if !operations.is_empty() {
+                let resource = Resource { kind: resource.kind, name: name.to_owned() };
+                rules.entry(RuleKey { resource, ..key.clone() }).or_default().extend(operations);
+            }
         };
-        let resource = Resource { name, ..bindings::resource(&all).ok()? };
-        // Here, the holder of a certificate has its common name.
-        let user = acl.principal.strip_prefix("User:").filter(|name| !name.contains(['*', '\\', '"']));
-        let user = user.map(|name| common_name(name).unwrap_or(name));
-        Some(Self { acl, user, resource, operations: bindings::operations(acl.operation)? })
+        if resource.kind == ResourceKind::Channel && covered(&self.promoted, &resource.name).next().is_some()
+        {
+            let earlier = self.copied.iter().filter(|(old, _)| {
+                (&old.principal, old.effect, old.from) == (&key.principal, key.effect, key.from)
+                    && old.resource.covers(resource.kind, &resource.name)
+            });
+            let earlier: Operations = earlier.flat_map(|(_, operations)| operations).copied().collect();
+            covered(&self.followed, &resource.name).for_each(|name| insert(name, &operations - &earlier));
+            operations = &operations & &earlier;
+        }
+        insert(&resource.name, operations);
     }
 
-    fn overlaps(&self, principal: &Principal, resource: &Resource) -> bool {
-        let name = match principal {
-            Principal::Anonymous => bindings::ANONYMOUS,
-            Principal::Client(name) | Principal::User(name) => name.as_str(),
-        };
-        self.user.is_none_or(|user| common(user, name).is_some())
-            && self.resource.kind == resource.kind
-            && common(&self.resource.name, &resource.name).is_some()
+    fn allowance(&self, acl: &AclCreation, resource: Resource) -> Result<Acl, &'static str> {
+        // Kafka compares the text with Java's form of the address.
+        if !self.is_tidelog && (acl.host.contains('/') || acl.host.contains("::")) {
+            return Err("its host is a network or a short form, for which Kafka 4.3 allows nothing");
+        }
+        rule(acl, Effect::Allow, self.principal(&acl.principal)?, resource)
     }
 
-    /// Whether a rule with this operation would allow a denied one.
-    fn takes(&self, operation: Operation) -> bool {
-        self.operations.iter().any(|denied| denied.is_in(&[operation].into()))
+    /// Adds rules that deny at least what `acl` denies of the mirror's names and of the `allowed` resources.
+    fn deny(
+        &self,
+        acl: &AclCreation,
+        allowed: &BTreeSet<Resource>,
+        all: &mut Translated,
+    ) -> Result<(), &'static str> {
+        let whole = denied_resource(acl).ok_or("nothing here can have the name of its resource")?;
+        let mut parts: BTreeSet<Resource> = self.narrow(whole.clone()).into_iter().collect();
+        for allowed in allowed.iter().filter(|allowed| allowed.kind == whole.kind) {
+            let Some(name) = common(&whole.name, &allowed.name) else { continue };
+            let part = Resource { kind: whole.kind, name: name.to_owned() };
+            if !parts.contains(&part) && !parts.iter().any(|known| includes(&known.name, name)) {
+                parts.insert(part);
+            }
+        }
+        if parts.is_empty() || self.is_promoted(&whole) {
+            return Ok(());
+        }
+        let exact = self.principal(&acl.principal);
+        let principal = exact.clone().or_else(|reason| widened_principal(&acl.principal).ok_or(reason))?;
+        let denial = rule(acl, Effect::Deny, principal, whole)?;
+        if exact.is_err() || bindings::resource(acl).is_err() {
+            all.inexact.push(Problem::Widened { acl: describe(acl), rule: quoted(&denial.to_string()) });
+        }
+        parts.into_iter().for_each(|resource| self.add(&mut all.rules, Acl { resource, ..denial.clone() }));
+        Ok(())
+    }
+
+    fn principal(&self, text: &str) -> Result<Principal, &'static str> {
+        let principal = match text.split_once(':') {
+            Some(("Client", name)) => Some(Principal::Client(name.to_owned())),
+            Some(("Role", name)) => self.is_tidelog.then(|| Principal::Role(name.to_owned())),
+            Some(("User", name)) if self.is_tidelog && name.ends_with('*') => {
+                Some(Principal::User(name.to_owned()))
+            }
+            Some((_, name)) if !self.is_tidelog && common_name(name).is_some() => {
+                return Err(
+                    "its user is a distinguished name, and tidelog knows only the common name of a certificate",
+                );
+            }
+            Some(_) | None => bindings::principal(text).ok(),
+        };
+        principal.filter(Principal::is_valid_in_rule).ok_or("no user of tidelog can have this name")
     }
 }
 
@@ -200,41 +224,62 @@ pub(crate) fn is_tidelog(cluster_id: &str) -> bool {
     cluster_id.parse::<ClusterId>().is_ok()
 }
 
-fn allowance(acl: &AclCreation, has_user_prefixes: bool) -> Result<(Principal, Operations), &'static str> {
-    if acl.resource_type == bindings::CLUSTER {
+fn rule(
+    acl: &AclCreation,
+    effect: Effect,
+    principal: Principal,
+    resource: Resource,
+) -> Result<Acl, &'static str> {
+    if resource.kind == ResourceKind::Cluster {
         return Err("it is about the cluster");
     }
-    if acl.host != WILDCARD {
-        return Err("it names a host, and rules hold for all hosts");
-    }
-    let principal = match acl.principal.split_once(':') {
-        Some(("Client", name)) => {
-            Some(Principal::Client(name.to_owned())).filter(Principal::is_valid_in_rule)
-        }
-        Some(("User", name)) if has_user_prefixes && name.ends_with('*') => {
-            Some(Principal::User(name.to_owned())).filter(Principal::is_valid_in_rule)
-        }
-        Some((_, name)) if common_name(name).is_some() => {
-            return Err(
-                "its user is a distinguished name, and tidelog knows only the common name of a certificate",
-            );
-        }
-        Some(_) | None => bindings::principal(&acl.principal).ok(),
-    };
     let operations = bindings::operations(acl.operation).ok_or("tidelog has no such operation")?;
-    Ok((principal.ok_or("no user of tidelog can have this name")?, operations))
+    Ok(Acl { principal, resource, operations, effect, from: bindings::range(&acl.host)? })
+}
+
+/// A resource that covers that of a denial. `None` if it can cover nothing here.
+fn denied_resource(acl: &AclCreation) -> Option<Resource> {
+    let (name, resource_pattern_type) = match (acl.resource_pattern_type, acl.resource_name.as_str()) {
+        // Only the names of topics never have a `*`.
+        (LITERAL, name)
+            if name != WILDCARD && name.ends_with('*') && acl.resource_type != bindings::TOPIC =>
+        {
+            (name, PREFIXED)
+        }
+        (known @ (LITERAL | PREFIXED), name) => (name, known),
+        _ => (WILDCARD, LITERAL),
+    };
+    bindings::resource(&AclCreation { resource_name: name.to_owned(), resource_pattern_type, ..acl.clone() })
+        .ok()
+}
+
+/// The users who may be meant by a principal that no rule can name. `None` if no such user can log in here.
+fn widened_principal(text: &str) -> Option<Principal> {
+    let name = match text.strip_prefix("User:").filter(|name| !name.contains(['\\', '"'])) {
+        // Here, the holder of a certificate has its common name.
+        Some(name) => common_name(name).filter(|name| Principal::is_name(name))?,
+        None => WILDCARD,
+    };
+    Some(Principal::User(name.to_owned()))
+}
+
+fn left_out(acl: &AclCreation, reason: &str) -> Problem {
+    Problem::Rule { acl: describe(acl), reason: reason.to_owned() }
 }
 
 fn common_name(name: &str) -> Option<&str> {
     name.split([',', '+']).find_map(|part| part.trim().strip_prefix("CN="))
 }
 
-/// What both names of rules cover. That is one of them, or nothing.
-fn common<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
-    let includes = |wide: &str, narrow: &str| match wide.strip_suffix('*') {
+fn includes(wide: &str, narrow: &str) -> bool {
+    match wide.strip_suffix('*') {
         Some(prefix) => narrow.strip_suffix('*').unwrap_or(narrow).starts_with(prefix),
         None => wide == narrow,
-    };
+    }
+}
+
+/// What both names of rules cover. That is one of them, or nothing.
+fn common<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
     if includes(one, other) { Some(other) } else { includes(other, one).then_some(one) }
 }
 
@@ -263,24 +308,55 @@ fn describe(acl: &AclCreation) -> String {
     let operations = bindings::operations(acl.operation)
         .map_or_else(|| format!("operation {}", acl.operation), |all| Operation::list_text(&all));
     let resource = bindings::resource(acl).map_or_else(|_| acl.resource_name.clone(), |one| one.to_string());
-    quoted(&format!("{} {operations} {resource}", acl.principal))
+    let deny = if acl.permission_type == ALLOW { "" } else { "deny " };
+    quoted(&format!("{deny}{} {operations} {resource}", acl.principal))
 }
 
-/// Whether `resource` covers some of `topics`, and `rules` let none of the users of `principal` write to any of those.
-fn is_locked_out(
-    rules: &Acls,
-    topics: &BTreeSet<String>,
-    principal: &Principal,
-    resource: &Resource,
-) -> bool {
-    let has_topic = |name: &str| covered(topics, name).next().is_some();
-    let lets_write = |((who, what), operations): (&(Principal, Resource), &Operations)| {
-        operations.contains(&Operation::Write)
-            && (who.covers(principal) || principal.covers(who))
-            && what.kind == resource.kind
-            && common(&what.name, &resource.name).is_some_and(has_topic)
+/// A warning for each `copied` denial that is still among the `rules`, and stops a client which those let write.
+pub(crate) fn fences<'a>(copied: &'a Acls, rules: &'a Acls) -> impl Iterator<Item = Problem> + 'a {
+    let about_writing = move |effect| {
+        rules
+            .iter()
+            .filter(move |(key, listed)| key.effect == effect && listed.contains(&Operation::Write))
+            .map(|(key, _)| key)
     };
-    resource.kind == ResourceKind::Channel && has_topic(&resource.name) && !rules.iter().any(lets_write)
+    let stops = |denial: &RuleKey, writer: &RuleKey| {
+        // Any user may have any role.
+        let may_be_same = denial.holds_for(&writer.principal, &Attributes::default())
+            || writer.principal.covers(&denial.principal)
+            || [denial, writer].iter().any(|key| matches!(key.principal, Principal::Role(_)));
+        may_be_same
+            && denial.resource.kind == writer.resource.kind
+            && common(&denial.resource.name, &writer.resource.name).is_some()
+    };
+    about_writing(Effect::Deny)
+        .filter(move |denial| {
+            copied.contains_key(*denial) && denial.resource.kind != ResourceKind::ConsumerGroup
+        })
+        .filter(move |denial| {
+            let everywhere = RuleKey { from: None, ..(*denial).clone() };
+            about_writing(Effect::Allow).any(|writer| stops(&everywhere, writer))
+        })
+        .map(move |key @ RuleKey { principal, resource, from, .. }| {
+            // Producers also need `describe`. Other operations of a rule for single ones may be a ban.
+            let is_all = copied.get(key).is_some_and(|listed| listed.len() == Operation::ALL.len());
+            let operations = if is_all { "all" } else { "write" };
+            let word = |text: String| format!("'{}'", printable(&text).replace('\'', r"'\''"));
+            let from = from.map(|range| format!(" --from {range}")).unwrap_or_default();
+            Problem::Fence {
+                rule: format!(
+                    "{} {operations} {} --deny{from}",
+                    word(principal.to_string()),
+                    word(resource.to_string())
+                ),
+            }
+        })
+        .take(MIRROR_PROBLEMS_MAX)
+}
+
+/// The [`fences`] of the mirror `name`.
+pub(crate) fn fences_of(catalogue: &Catalogue, name: &str) -> Vec<Problem> {
+    catalogue.mirror(name).into_iter().flat_map(|mirror| fences(&mirror.rules, catalogue.acls())).collect()
 }
 
 pub(super) async fn sync(round: &Round<'_>, problems: &mut Problems) {
@@ -293,12 +369,11 @@ pub(super) async fn sync(round: &Round<'_>, problems: &mut Problems) {
         Err(error) => return problems.fail(error),
     };
     let catalogue = round.mirrors.catalogue();
-    let Translated { rules, left_out, denied_writers } =
+    let Translated { rules, inexact } =
         Scope::of(&catalogue, round.name, &round.mirror.spec, &round.mirror.cluster_id).translate(&acls);
-    left_out.into_iter().for_each(|problem| problems.warn(problem));
     let (handle, broker) = (&round.mirrors.handle, &round.mirrors.broker);
     for rule in catalogue.rules_to_copy(round.name, &rules) {
-        let what = format!("the rule for {}", quoted(&format!("{} on {}", rule.principal, rule.resource)));
+        let what = format!("the rule {}", quoted(&rule.to_string()));
         let change = AccessChange::Copy { mirror: round.name.to_owned(), rule };
         // It is never forwarded, so a deposed leader cannot grant what the next one has withdrawn.
         let command = Command::Meta(MetaCommand::ChangeAccess(change).caused_by(handle.cause(None)));
@@ -308,14 +383,8 @@ pub(super) async fn sync(round: &Round<'_>, problems: &mut Problems) {
             Err(error) => return problems.fail(Problem::not_stored(what, error)),
         }
     }
-    let Some(topics) = round.promoted.filter(|_| !denied_writers.is_empty()) else { return };
-    let Some(catalogue) = problems.check(round.mirrors.current_catalogue().await) else { return };
-    for (principal, resource) in denied_writers {
-        if is_locked_out(catalogue.acls(), topics, &principal, &resource) {
-            problems.fail(Problem::LockedOut {
-                principal: principal.to_string(),
-                resource: resource.to_string(),
-            });
-        }
-    }
+    fences_of(&round.mirrors.catalogue(), round.name)
+        .into_iter()
+        .chain(inexact)
+        .for_each(|problem| problems.warn(problem));
 }

@@ -202,7 +202,7 @@ async fn a_plan_lists_what_would_go_wrong_and_changes_nothing() {
     );
     assert_eq!(
         (plan.blockers.len(), plan.needed_bytes, plan.groups.len(), plan.rules.len()),
-        (2, Some(1 << 60), 5, 6)
+        (2, Some(1 << 60), 5, 9)
     );
     let catalogue = fixture.mirrors.catalogue();
     assert_eq!((catalogue.channels().count(), catalogue.acls().len(), catalogue.claim_count()), (0, 0, 0));

@@ -1,12 +1,19 @@
 //! Compares ACLs. It does not translate them again, but asks two questions in Kafka's own terms:
 //!
-//! 1. Does the source allow everything that the mirror has granted, from each host and without a denial?
-//! 2. Does this cluster allow what the source plainly allows on the mirror's channels and groups?
+//! 1. Does the source have each allowance and each denial that the mirror has copied?
+//! 2. Does this cluster have what the source plainly allows or denies on the mirror's channels and groups?
+
+use std::collections::BTreeSet;
 
 use tidelog_state::access::Acls;
+use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::Mirror;
-use tidelog_wire::access::{Operation, Principal, Resource, ResourceKind};
-use tidelog_wire::kafka::bindings::{ALL, ALLOW, CLUSTER, GROUP, PREFIXED, TOPIC, TRANSACTIONAL_ID, number};
+use tidelog_wire::access::{
+    AddressRange, Effect, Operation, Principal, RESOURCE_NAME_BYTES_MAX, ResourceKind, RuleKey,
+};
+use tidelog_wire::kafka::bindings::{
+    ALL, ALLOW, CLUSTER, GROUP, PREFIXED, TOPIC, TRANSACTIONAL_ID, number, range,
+};
 use tidelog_wire::kafka::{AclDescription, DescribeAclsResource};
 
 use super::rest::Found;
@@ -36,25 +43,27 @@ impl<'a> Names<'a> {
             !other.is_prefix && self.text == other.text
         }
     }
-
-    fn overlaps(self, other: Self) -> bool {
-        self.covers(other) || other.covers(self)
-    }
 }
 
-/// Users on resources of one type.
+/// An ACL without its operations.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
+    effect: Effect,
+    /// The type of its principal, such as `User`.
+    class: &'a str,
     users: Names<'a>,
+    from: Option<AddressRange>,
     kind: i8,
     names: Names<'a>,
 }
 
 impl<'a> Scope<'a> {
-    fn of_rule(principal: &'a Principal, resource: &'a Resource) -> Self {
-        let users = match principal {
-            Principal::Anonymous => "ANONYMOUS",
-            Principal::Client(name) | Principal::User(name) => name,
+    fn of_rule(RuleKey { principal, resource, effect, from }: &'a RuleKey) -> Self {
+        let (class, users) = match principal {
+            Principal::Anonymous => ("User", "ANONYMOUS"),
+            Principal::User(name) => ("User", name.as_str()),
+            Principal::Client(name) => ("Client", name.as_str()),
+            Principal::Role(name) => ("Role", name.as_str()),
         };
         let kind = match resource.kind {
             ResourceKind::Cluster => CLUSTER,
@@ -62,29 +71,55 @@ impl<'a> Scope<'a> {
             ResourceKind::ConsumerGroup => GROUP,
             ResourceKind::Transaction => TRANSACTIONAL_ID,
         };
-        Self { users: Names::of_rule(users), kind, names: Names::of_rule(&resource.name) }
-    }
-
-    /// A principal of another type, such as a group of users, may stand for anybody.
-    fn of_kafka(resource: &'a DescribeAclsResource, acl: &'a AclDescription, is_tidelog: bool) -> Self {
-        let users = match acl.principal.split_once(':') {
-            Some(("User", name)) if !is_tidelog => Names::of_kafka(name, false),
-            Some(("Client" | "User", name)) => Names::of_rule(name),
-            Some(_) | None => Names::of_rule("*"),
-        };
         Self {
-            users,
-            kind: resource.resource_type,
-            names: Names::of_kafka(&resource.resource_name, resource.pattern_type == PREFIXED),
+            effect: *effect,
+            class,
+            users: Names::of_rule(users),
+            from: *from,
+            kind,
+            names: Names::of_rule(&resource.name),
         }
     }
 
-    fn covers(self, other: Self) -> bool {
-        self.kind == other.kind && self.users.covers(other.users) && self.names.covers(other.names)
+    /// `None` if it holds for nobody.
+    fn of_kafka(
+        resource: &'a DescribeAclsResource,
+        acl: &'a AclDescription,
+        is_tidelog: bool,
+    ) -> Option<Self> {
+        let (class, name) = acl.principal.split_once(':').unwrap_or_default();
+        let effect = if acl.permission_type == ALLOW { Effect::Allow } else { Effect::Deny };
+        let is_void =
+            effect == Effect::Allow && !is_tidelog && (acl.host.contains('/') || acl.host.contains("::"));
+        Some(Self {
+            effect,
+            class,
+            users: if is_tidelog { Names::of_rule(name) } else { Names::of_kafka(name, false) },
+            from: range(&acl.host).ok().filter(|_| !is_void)?,
+            kind: resource.resource_type,
+            names: Names::of_kafka(&resource.resource_name, resource.pattern_type == PREFIXED),
+        })
     }
 
-    fn overlaps(self, other: Self) -> bool {
-        self.kind == other.kind && self.users.overlaps(other.users) && self.names.overlaps(other.names)
+    /// Whether a rule can mean the same as this ACL of a Kafka.
+    fn is_plain(self) -> bool {
+        let is_user =
+            self.users.is_prefix || Principal::is_name(self.users.text) && !self.users.text.contains('=');
+        self.class == "User" && is_user && (self.names.is_prefix || !self.names.text.ends_with('*'))
+    }
+
+    /// Whether it has the effect of `other` for all clients of that, on resources of the same type.
+    fn covers_clients(self, other: Self) -> bool {
+        (self.effect, self.kind, self.class) == (other.effect, other.kind, other.class)
+            && self.users.covers(other.users)
+            && (self.from.is_none() || self.from == other.from)
+    }
+
+    const fn verb(self) -> &'static str {
+        match self.effect {
+            Effect::Allow => "allows",
+            Effect::Deny => "forbids",
+        }
     }
 }
 
@@ -96,103 +131,108 @@ pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
     let resources = job.run.source.client.acls().await?.unwrap_or_default();
     let (mirror, catalogue) = (job.mirror()?, job.mirrors.catalogue());
     let is_tidelog = crate::sync::rules::is_tidelog(&mirror.cluster_id);
-    let all = resources.iter().flat_map(|resource| {
-        resource.acls.iter().map(move |acl| (Scope::of_kafka(resource, acl, is_tidelog), acl))
-    });
-    let (mut allowances, denials): (Vec<_>, Vec<_>) = all.partition(|(_, acl)| acl.permission_type == ALLOW);
-    allowances.retain(|(_, acl)| {
-        acl.host == "*" && ["User:", "Client:"].iter().any(|kind| acl.principal.starts_with(kind))
-    });
+    let of_source: Vec<_> = resources
+        .iter()
+        .flat_map(|resource| {
+            resource
+                .acls
+                .iter()
+                .filter_map(move |acl| Some((Scope::of_kafka(resource, acl, is_tidelog)?, acl)))
+        })
+        .collect();
     // The operator may close promoted topics at the source.
     let is_promoted = |scope: Scope<'_>| {
         let covers = |name: &String| scope.kind == TOPIC && scope.names.covers(Names::of_rule(name));
         mirror.released.iter().any(covers)
             && !catalogue.mirrored(&job.run.name).any(|(channel, _)| covers(&channel.name))
     };
-    for ((principal, resource), operations) in mirror.rules.iter() {
-        let granted = Scope::of_rule(principal, resource);
-        if is_promoted(granted) {
-            continue;
-        }
-        for operation in Operation::ALL.into_iter().filter(|operation| operation.is_in(operations)) {
-            let is_allowed = !operations.contains(&operation)
-                || allowances.iter().any(|(scope, acl)| scope.covers(granted) && has(acl, operation));
+    for (key, operations) in mirror.rules.iter().filter(|(key, _)| !is_promoted(Scope::of_rule(key))) {
+        let copied = Scope::of_rule(key);
+        let explains = |scope: Scope<'_>| {
+            let is_widened =
+                [scope.effect, copied.effect] == [Effect::Deny; 2] && !is_tidelog && !scope.is_plain();
+            is_widened || scope.covers_clients(copied) && scope.names.covers(copied.names)
+        };
+        for &operation in operations {
             found.compared += 1;
-            if !is_allowed
-                || denials.iter().any(|(scope, acl)| {
-                    scope.overlaps(granted) && has(acl, operation) && !is_promoted(*scope)
-                })
-            {
-                let what = format!(
-                    "the mirror allows {principal} to {} {resource}, and the source does not always",
-                    operation.name()
-                );
+            if !of_source.iter().any(|(scope, acl)| explains(*scope) && has(acl, operation)) {
+                let what = printable(&format!(
+                    "the mirror has copied `{}`, and the source has no such ACL",
+                    key.with([operation].into())
+                ));
                 found.problems.push(JobError::OtherState { what });
             }
         }
     }
-    find_missing(job, &mirror, &allowances, &denials, found);
+    for (scope, acl) in of_source {
+        let names = names_in(&catalogue, &job.run.name, &mirror, scope);
+        found.compared += u64::from(!names.is_empty());
+        // The mirror still lists what an operator has withdrawn.
+        let missing = Operation::ALL.into_iter().filter(|one| has(acl, *one)).filter_map(|one| {
+            let missing = without_rule(catalogue.acls(), scope, one, names.clone());
+            let first = *missing.first()?;
+            let never_copied = without_rule(&mirror.rules, scope, one, missing).pop_first();
+            Some((never_copied.is_none(), one, never_copied.unwrap_or(first)))
+        });
+        let Some((is_withdrawn, operation, name)) = missing.min() else { continue };
+        let what = printable(&format!(
+            "only the source {} {} to {} `{name}`",
+            scope.verb(),
+            acl.principal,
+            operation.name()
+        ));
+        if is_withdrawn {
+            found.remarks.push(format!("{what}: an operator has withdrawn that here"));
+        } else if !is_tidelog && !scope.is_plain() {
+            found.remarks.push(format!("{what}: `tidelog mirror plan` says why"));
+        } else if scope.effect == Effect::Deny {
+            found.problems.push(JobError::OtherState { what });
+        } else {
+            found.problems.push(JobError::Behind { what });
+        }
+    }
     Ok(())
 }
 
-type Binding<'a> = (Scope<'a>, &'a AclDescription);
-
-/// Tries each allowance on one channel or group that it covers.
-fn find_missing(
-    job: Job<'_>,
+/// The mirror's channels or groups that `scope` covers. For transactional ids, the shortest one.
+fn names_in<'a>(
+    catalogue: &'a Catalogue,
+    name: &'a str,
     mirror: &Mirror,
-    allowances: &[Binding<'_>],
-    denials: &[Binding<'_>],
-    found: &mut Found,
-) {
-    let catalogue = job.mirrors.catalogue();
-    for &(scope, acl) in allowances {
-        let channel = catalogue
-            .mirrored(&job.run.name)
-            .map(|(channel, _)| Names::of_rule(&channel.name))
-            .find(|name| scope.kind == TOPIC && scope.names.covers(*name));
-        let group = catalogue
-            .claimed_names()
-            .filter(|name| scope.kind == GROUP && mirror.spec.has_group(name))
-            .map(Names::of_rule)
-            .find(|name| !name.is_prefix && scope.names.covers(*name));
-        let Some(names) = channel.or(group) else { continue };
-        let grants = |rules: &Acls, operation: Operation| {
-            rules.iter().any(|((principal, resource), granted)| {
-                Scope::of_rule(principal, resource).covers(Scope { names, ..scope })
-                    && operation.is_in(granted)
-            })
-        };
-        let missing =
-            Operation::ALL.into_iter().filter(|one| has(acl, *one) && !grants(catalogue.acls(), *one));
-        found.compared += 1;
-        // The mirror still lists what an operator has withdrawn.
-        let Some((is_withdrawn, operation)) = missing.map(|one| (grants(&mirror.rules, one), one)).min()
-        else {
-            continue;
-        };
-        let what = printable(&format!(
-            "only the source allows {} to {} `{}`",
-            acl.principal,
-            operation.name(),
-            names.text
-        ));
-        // The mirror leaves out what it cannot express, and what a denial may concern.
-        let is_plain =
-            |users: Names<'_>| users.is_prefix || Principal::is_name(users.text) && !users.text.contains('=');
-        let may_deny = |denial: &Scope<'_>| {
-            scope.overlaps(if is_plain(denial.users) {
-                *denial
+    scope: Scope<'a>,
+) -> BTreeSet<&'a str> {
+    let is_covered = |name: &&str| !name.ends_with('*') && scope.names.covers(Names::of_rule(name));
+    match scope.kind {
+        TOPIC => {
+            catalogue.mirrored(name).map(|(channel, _)| channel.name.as_str()).filter(is_covered).collect()
+        }
+        GROUP => {
+            catalogue.claimed_names().filter(is_covered).filter(|name| mirror.spec.has_group(name)).collect()
+        }
+        TRANSACTIONAL_ID if scope.names.text.len() < RESOURCE_NAME_BYTES_MAX => [scope.names.text].into(),
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Those of `names` on which no rule has the effect of `scope` for `operation`.
+fn without_rule<'a>(
+    rules: &Acls,
+    scope: Scope<'_>,
+    operation: Operation,
+    mut names: BTreeSet<&'a str>,
+) -> BTreeSet<&'a str> {
+    for (key, listed) in rules {
+        if names.is_empty() {
+            break;
+        }
+        let rule = Scope::of_rule(key);
+        if rule.covers_clients(scope) && key.effect.reaches(listed, operation) {
+            if rule.names.is_prefix {
+                names.retain(|name| !name.starts_with(rule.names.text));
             } else {
-                Scope { users: scope.users, ..*denial }
-            })
-        };
-        if is_withdrawn {
-            found.remarks.push(format!("{what}: an operator has withdrawn that here"));
-        } else if is_plain(scope.users) && !denials.iter().any(|(denial, _)| may_deny(denial)) {
-            found.problems.push(JobError::Behind { what });
-        } else {
-            found.remarks.push(format!("{what}: `tidelog mirror plan` says why"));
+                names.remove(rule.names.text);
+            }
         }
     }
+    names
 }

@@ -13,7 +13,7 @@
 //! 6. It deletes the archived segments below the log start that no backup keeps ([`sweeping`]).
 //!
 //! At regular intervals it also restores a segment, to prove that this works ([`drill`]). On request, it takes
-//! part in a backup ([`backups`]).
+//! part in a backup ([`backups`]). Key files come before all that needs them ([`keys`]).
 //!
 //! Every step can be repeated, and two leaders at the same time write the same objects. So the task keeps
 //! no state that a new leader would need. Its memory ([`ArchivedLogs`]) only says what to do next: neither a
@@ -31,6 +31,7 @@ mod drill;
 mod expiry;
 mod failures;
 mod kept_backups;
+mod keys;
 mod mount_point;
 mod overtaking;
 mod removal;
@@ -89,6 +90,7 @@ pub(super) fn start(
         drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
         mount_point::ask_cluster(&tasks, &config).await;
         let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
+        tasks.node.set_archive(uploader.archive.clone());
         // A task of their own, because one pass may take hours.
         tasks.node.spawn("backups", Pace::Regular, Backups::new(uploader.clone()).run(requests));
         uploader.open_reader(storage, cache).await;
@@ -108,6 +110,7 @@ struct Archiving {
     failures: Failures,
     /// The newest archived checkpoint of each group, and when the store had it.
     checkpoints: BTreeMap<GroupId, (EntryId, Duration)>,
+    keys: Option<keys::CopiedKeys>,
     /// The children of splits of which the store has had a checkpoint.
     children: BTreeSet<GroupId>,
     /// Sizes and times of archived segments.
@@ -139,6 +142,7 @@ impl Archiving {
             uploader,
             scheduler,
             checkpoints: BTreeMap::new(),
+            keys: None,
             children: BTreeSet::new(),
             details: BTreeMap::new(),
             swept: BTreeMap::new(),
@@ -348,6 +352,9 @@ impl Archiving {
 
     /// Copies the newest checkpoint of the group, if the store lacks it and the last copy is old enough.
     async fn copy_checkpoint(&mut self, group: GroupId) -> Result<(), ReplicaError> {
+        if group == GroupId::META {
+            self.copy_keys().await?;
+        }
         let now = self.node.clock().now();
         let last = self.checkpoints.get(&group).map(|(at, since)| (*at, now.saturating_sub(*since)));
         if last.is_some_and(|(_, age)| age < CHECKPOINT_EVERY) {
@@ -358,6 +365,10 @@ impl Archiving {
         let was_stored = last.is_some_and(|(last, _)| last == at);
         if was_stored && last.is_some_and(|(_, age)| age < CHECK_EVERY) {
             return Ok(());
+        }
+        if group == GroupId::META {
+            // The checkpoint may have keys that were added during the first call.
+            self.copy_keys().await?;
         }
         self.copy_children(&checkpoint).await?;
         let copy = async move {

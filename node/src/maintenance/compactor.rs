@@ -11,8 +11,10 @@
 //! Not here: the goals (`super::compaction`), damaged segments (`super::merging`), and which records stay ([`tidelog_engine::log::compaction`]).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::compaction::{
     Compacted, Compaction, CompactionError, CompactionGoal, CompactionStep, KEYS_MAX,
 };
@@ -103,6 +105,7 @@ impl Task for Compactor {
                 continue;
             }
             if let (Some(goal), Some(reader)) = (goal, self.node.reader(log)) {
+                let reader = reader.with_cipher(Arc::new(self.node.keyring().keys(log.generation)));
                 let is_merged = self.merge(&reader, goal).await;
                 let goal = self.postponed.choose(log, goal, |goal| has_checkpoints(&reader, goal));
                 let compacted = self.compact(reader, goal).await.map(|is_done| is_done && is_merged);
@@ -259,6 +262,17 @@ impl Compactor {
                     let is_marked = verified.await.unwrap_or(false);
                     tracing::warn!(%log, is_marked, "a damaged log is compacted after its repair");
                     return Ok(false);
+                }
+                Err(
+                    error @ CompactionError::Read(ReadError::Key {
+                        log,
+                        source: KeyError::UnknownKey { key },
+                        ..
+                    }),
+                ) => {
+                    // The catalogue of this node may lag behind the log.
+                    let keys = self.node.keyring().keys_with(log.generation, key, self.pause).await;
+                    return keys.map(|_| false).map_err(|_| error);
                 }
                 Err(error) => return Err(error),
             }

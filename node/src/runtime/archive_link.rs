@@ -2,15 +2,16 @@
 //!
 //! Not here: these tasks (`crate::maintenance`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tidelog_archive::{ArchiveReader, BackupName};
+use tidelog_archive::{Archive, ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::keys::WrappedKey;
 use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -41,7 +42,8 @@ pub(crate) struct BackupRequest {
 #[derive(Debug)]
 pub(crate) struct ArchiveLink {
     pub(super) url: String,
-    /// Set once the node knows the origin of its cluster.
+    /// Both are set once the node knows the origin of its cluster.
+    pub(super) archive: OnceLock<Archive>,
     pub(super) reader: OnceLock<ArchiveReader>,
     pub(super) backups: mpsc::Sender<BackupRequest>,
     /// The age that a record may reach before the archive has it.
@@ -190,6 +192,11 @@ pub(crate) struct ArchiveState {
     pub(crate) unreadable: Option<Drill>,
     /// The last record that a client could not read. It waits for a drill.
     pub(crate) doubted: Option<(LogId, Offset)>,
+    /// Whether a backup has read records back whose drill had failed. Only a drill can show that they decrypt.
+    pub(crate) repeats_drills: bool,
+    /// The key files that an unfinished check has read back, and when it has read the last one.
+    pub(super) keys_read: BTreeSet<(Generation, WrappedKey)>,
+    pub(super) keys_read_at: Duration,
 }
 
 impl ArchiveLink {
@@ -198,8 +205,8 @@ impl ArchiveLink {
     pub(crate) fn new(url: String, segment_age: Duration) -> (Self, mpsc::Receiver<BackupRequest>) {
         let (backups, requests) = mpsc::channel(REQUESTS_MAX);
         let lag_max = segment_age.saturating_add(UPLOAD_TIME.max(segment_age / 4));
-        let (state, noted, leases, contents) = Default::default();
-        (Self { url, reader: OnceLock::new(), backups, lag_max, state, noted, leases, contents }, requests)
+        let (archive, reader, state, noted, leases, contents) = Default::default();
+        (Self { url, archive, reader, backups, lag_max, state, noted, leases, contents }, requests)
     }
 }
 

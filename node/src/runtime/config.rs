@@ -16,6 +16,7 @@ use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::IdentityError;
 use tidelog_engine::directory::quarantine::QuarantineError;
 use tidelog_engine::directory::{OPEN_THREADS_DEFAULT, OpenError, RESERVE_BYTES_DEFAULT};
+use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::compaction::KEYS_MAX;
 use tidelog_engine::replica::CheckpointError;
 use tidelog_engine::storage::Storage;
@@ -30,6 +31,7 @@ use super::fatal::Fatal;
 use super::founding::{FoundingError, FoundingPlan};
 use super::observer::Observer;
 use super::threads::checkpoint_pace::CheckpointPace;
+use crate::keys::Encryption;
 use crate::metrics::NodeMetrics;
 use crate::placement::BalancePace;
 
@@ -83,6 +85,8 @@ pub struct NodeConfig {
     pub metrics: Arc<NodeMetrics>,
     /// Where to archive segments and checkpoints, if anywhere.
     pub archive: Option<ArchiveConfig>,
+    /// The master keys, if any.
+    pub encryption: Encryption,
     /// Ends the process after an error that leaves the durable state unknown.
     pub fatal: Fatal,
 }
@@ -353,4 +357,7 @@ pub enum StartError {
     /// Recovery ended before it was complete.
     #[error("E1123 recovery was interrupted: {reason}: restart the node")]
     Interrupted { reason: String },
+    /// The data directory needs another master key. No file was changed.
+    #[error(transparent)]
+    MasterKey(#[from] KeyError),
 }

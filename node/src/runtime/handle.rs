@@ -10,6 +10,7 @@
 //! Not here: how a node starts (`super::start`).
 
 mod archive;
+pub(super) mod archived_keys;
 mod files;
 pub(super) mod letters;
 pub(super) mod proposals;
@@ -50,6 +51,7 @@ use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
 use super::threads::published::Published;
 use super::threads::waiters::{Reply, Waiters};
+use crate::keys::{KeyStore, Keyring};
 use crate::metrics::NodeMetrics;
 use crate::mutex::locked;
 
@@ -82,6 +84,7 @@ pub(super) struct Shared {
     /// See [`NodeHandle::checked_letters`].
     pub(super) checked_letters: Mutex<BTreeMap<LogId, Arc<letters::CheckedLetters>>>,
     pub(super) archive: Option<ArchiveLink>,
+    pub(super) keys: KeyStore,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) outbox: Outbox,
     pub(super) snapshots: Arc<SnapshotManager>,
@@ -237,6 +240,12 @@ impl NodeHandle {
         self.shared.published.catalogue.subscribe()
     }
 
+    /// The keys of encryption at rest.
+    #[must_use]
+    pub fn keyring(&self) -> Keyring<'_> {
+        Keyring { node: self, store: &self.shared.keys }
+    }
+
     /// A reader of `log`; `None` if the log is not open on this node.
     #[must_use]
     pub fn reader(&self, log: LogId) -> Option<LogReader> {
@@ -296,7 +305,7 @@ impl NodeHandle {
     }
 
     /// Whether the catalogue lists this start of the node.
-    pub(super) fn is_registered(&self, catalogue: &Catalogue) -> bool {
+    pub(crate) fn is_registered(&self, catalogue: &Catalogue) -> bool {
         let own = self.identity();
         let known = catalogue.node(own.node).map(|record| (record.incarnation, record.boot_epoch));
         known == Some((own.incarnation, own.boot_epoch)) && !self.is_retired()

@@ -47,6 +47,7 @@ pub(super) fn config(dir: &TempDir) -> NodeConfig {
         connector: None,
         metrics: Arc::new(NodeMetrics::default()),
         archive: None,
+        encryption: crate::keys::Encryption::default(),
         fatal: Fatal::new(|message| panic!("fatal: {message}")),
     }
 }

@@ -64,6 +64,7 @@ use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
 use super::threads::writer_queue::{ToWriter, WriterInputs};
+use crate::keys::KeyStore;
 use crate::mutex::locked;
 
 mod directory;
@@ -133,6 +134,7 @@ pub(crate) fn start(
     config.fatal.writes_buffers_of(&engine);
     let retired = retirement::is_noted(&engine)?.into();
     let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
+    let keys = KeyStore::load(config);
     let wiring = Wiring::new(&machines, absent, identity.node, config, memory.clone());
     // The handle shows all replicas from the beginning, including those that did not start.
     wiring.published.publish(core.statuses());
@@ -167,6 +169,7 @@ pub(crate) fn start(
         uses: Mutex::default(),
         checked_letters: Mutex::default(),
         archive,
+        keys,
         watchdog,
         outbox: Outbox::default(),
         snapshots,

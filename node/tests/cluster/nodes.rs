@@ -338,6 +338,7 @@ fn config(
         connector: None,
         metrics: Arc::new(NodeMetrics::default()),
         archive: None,
+        encryption: tidelog_node::keys::Encryption::default(),
         fatal: Fatal::new(|message| panic!("fatal: {message}")),
     }
 }

@@ -3,15 +3,15 @@
 //! It compares the manifests of backups and segments with the names and lengths in the store. It reads no piece,
 //! so it does not see changed bytes. It chooses the segments of a backup as a restore does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tidelog_archive::{
-    Absent, Archive, ArchivedSegment, Backup, BackupLog, StoredCheckpoint, StoredLog, history_up_to,
+    Absent, Archive, ArchivedSegment, Backup, BackupLog, ListedKeys, StoredCheckpoint, StoredLog, history_up_to,
 };
 use tidelog_engine::replica::EntryId;
 use tidelog_state::archived::ArchivedState;
-use tidelog_wire::ids::{LogId, Partition, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Partition, TimestampMs};
 
 use crate::concurrently::each;
 use crate::error::Result;
@@ -49,6 +49,8 @@ pub struct ListedBackup {
     pub partial: bool,
     /// Groups whose checkpoint is gone.
     pub missing_checkpoints: usize,
+    /// Keys of its channels that have no file. A restore may then need the master key of the backup's time.
+    pub missing_keys: usize,
     pub partitions: Vec<ListedPartition>,
 }
 
@@ -87,9 +89,28 @@ struct Store {
     checkpoints: Vec<StoredCheckpoint>,
     whole: BTreeMap<ArchivedSegment, u64>,
     stored: BTreeMap<LogId, StoredLog>,
+    keys: ListedKeys,
 }
 
 impl Store {
+    async fn missing_keys(&self, backup: &Backup) -> Result<usize> {
+        let meta = backup.checkpoints.iter().copied().find(|(group, ..)| *group == GroupId::META);
+        let Some((group, term, index)) = meta else { return Ok(0) };
+        let found = self.archive.checkpoint_up_to(&self.checkpoints, group, EntryId { index, term }).await?;
+        let mut state = ArchivedState::default();
+        if let Some((_, bytes)) = found.whole {
+            state.add(group, &bytes)?;
+        }
+        let Some(saved) = state.catalogue else { return Ok(0) };
+        let channels: BTreeSet<_> = backup.logs.iter().map(|log| log.log.generation).collect();
+        let mut missing = 0;
+        for generation in channels {
+            let listed: BTreeSet<_> = self.keys.get(&generation).into_iter().flatten().map(|(id, _)| *id).collect();
+            missing += saved.keys_of(generation).iter().filter(|key| !listed.contains(&key.id)).count();
+        }
+        Ok(missing)
+    }
+
     async fn partitions(&self, backup: &Backup) -> Result<Vec<ListedPartition>> {
         let mut state = ArchivedState::default();
         // Checkpoints may be large, and their leader epochs matter only before a gap.
@@ -164,14 +185,15 @@ pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Re
     }
     found.sort_by_key(|(_, backup)| backup.created);
     let (checkpoints, whole) = (archive.checkpoints().await?, whole_segments(archive).await?);
-    let stored = archive.stored_logs().await?;
+    let (stored, keys) = (archive.stored_logs().await?, archive.listed_keys(None).await?);
     let (store, mut backups) =
-        (Store { archive: archive.isolating(), checkpoints, whole, stored }, Vec::new());
+        (Store { archive: archive.isolating(), checkpoints, whole, stored, keys }, Vec::new());
     let mut holders = BTreeMap::new();
     for segment in found.iter().flat_map(|(_, backup)| store.held_by(backup)) {
         *holders.entry(*segment).or_insert(0_usize) += 1;
     }
     for (name, backup) in found {
+        let missing_keys = Box::pin(store.missing_keys(&backup)).await?;
         let (bytes, exclusive_bytes) = store.bytes(&backup, &holders);
         let is_listed = |wanted| {
             store.checkpoints.binary_search_by_key(wanted, |of| (of.group, of.term, of.index)).is_ok()
@@ -184,6 +206,7 @@ pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Re
             exclusive_bytes,
             partial: backup.is_partial,
             missing_checkpoints: backup.checkpoints.iter().filter(|wanted| !is_listed(*wanted)).count(),
+            missing_keys,
             partitions: store.partitions(&backup).await?,
         });
     }

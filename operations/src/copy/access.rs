@@ -1,10 +1,10 @@
 //! Users, permissions, quotas and revoked certificates in a restore.
 //!
 //! Users get the keys that they had, so their passwords work. A user that exists keeps the password, because
-//! somebody may have changed it since the backup. Rules only allow, so they add to the existing ones.
+//! somebody may have changed it since the backup. Rules add to the existing ones.
 //!
 //! Revocations come first. The new cluster may trust the same authorities, and no revoked certificate may get its
-//! permissions back.
+//! permissions back. Denials follow. If one fails, no allowance is restored, and no user: an existing rule may cover those.
 //!
 //! A rate of a quota that exists stays, as a password does. Quotas come after the records, because they also hold for
 //! the client that copies those.
@@ -15,6 +15,7 @@
 
 use serde::Serialize;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::access::Effect;
 use tidelog_wire::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError};
 use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
 
@@ -71,6 +72,7 @@ fn why_refused(error: RequestError) -> Result<String> {
 fn name_of(item: &ArchivedAccess) -> String {
     match item {
         ArchivedAccess::User { name, .. } => format!("user {name}"),
+        ArchivedAccess::Rule(rule) if !rule.key().is_plain() => rule.key().to_string(),
         ArchivedAccess::Rule(rule) => format!("permissions of {} for {}", rule.principal, rule.resource),
         ArchivedAccess::Revocation { id, .. } => format!("revocation of certificate {id}"),
         ArchivedAccess::Quota { entity, .. } => format!("quota of {entity}"),
@@ -125,11 +127,23 @@ pub(crate) async fn restore_access(
         restored.revocations += usize::from(restored.restore(client, undo_removals, item).await?);
     }
     let are_all_revoked = restored.failed_access.is_empty();
+    let rules =
+        |effect| catalogue.rules().filter(move |rule| rule.effect == effect).map(ArchivedAccess::Rule);
+    let failed_before = restored.failed_access.len();
+    for denial in rules(Effect::Deny) {
+        restored.rules += usize::from(restored.restore(client, undo_removals, denial).await?);
+    }
+    if restored.failed_access.len() > failed_before {
+        restored
+            .failed_access
+            .push("all users and allowances: they wait until every denial is restored".to_owned());
+        return Ok(restored);
+    }
     for (name, keys) in catalogue.user_keys() {
         let item = ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() };
         restored.users += usize::from(restored.restore(client, undo_removals, item).await?);
     }
-    for rule in catalogue.rules().map(ArchivedAccess::Rule) {
+    for rule in rules(Effect::Allow) {
         if !are_all_revoked {
             restored
                 .failed_access

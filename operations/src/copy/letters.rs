@@ -13,10 +13,10 @@ use tidelog_state::queues::{DEAD_LETTERS, Letter, Queue, QueueKey};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, OffsetSpec, RequestError};
 
-use super::History;
 use super::changes::repeated;
 use super::saved_queue::Letters;
 use super::target::{Copied, Copies, Target};
+use super::{History, SourceKeys};
 use crate::client::AdminClient;
 
 /// Copies that fit into one request. Letters in further ones are reported as missing.
@@ -45,7 +45,9 @@ pub(super) async fn with_earlier_copies(
 async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied> {
     let BackupLog { start, end, chain, .. } = *source;
     let log = client.log(&source.channel, source.log.partition).await.ok()?;
-    let target = Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true };
+    let keys = SourceKeys::new(&[], client.master_keys().await.ok()?.as_ref()).ok()?;
+    let target =
+        Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true, keys };
     target.check_prefix(History { end, chain }).await.ok()?;
     let first = client.offset_at(&source.channel, log, OffsetSpec::Earliest).await.ok()?;
     (first <= start).then_some(Copied {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 
-use super::{History, chain_text};
+use super::{History, SourceKeys, chain_text};
 use crate::client::AdminClient;
 use crate::error::{OperationError, Result};
 
@@ -49,6 +49,8 @@ pub(crate) struct Target {
     pub(crate) log: LogId,
     /// Whether the records come from an archive. No limit of the channel refuses those.
     pub(crate) is_restore: bool,
+    /// `None` if the cluster does not encrypt.
+    pub(crate) keys: Option<Arc<SourceKeys>>,
 }
 
 impl Target {
@@ -57,9 +59,9 @@ impl Target {
         Ok(self.client.offset_at(&self.channel, self.log, OffsetSpec::Latest).await?)
     }
 
-    /// Waits until the replicas have the records below `end`, and checks that their chain there is `chain`.
-    /// Returns the compared nodes. It omits nodes that do not answer.
-    pub(crate) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<Vec<NodeId>> {
+    /// Waits until the replicas have the records below `end`, and checks that their chain there proves `chain`.
+    /// Returns the compared nodes, and their chain. It omits nodes that do not answer.
+    pub(crate) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<(Vec<NodeId>, Chain)> {
         self.prove_with(self.client.channel(&self.channel).await?, History { end, chain }, of).await
     }
 
@@ -67,9 +69,9 @@ impl Target {
     pub(crate) async fn prove_with(
         &self,
         mut info: Arc<ChannelInfo>,
-        History { end, chain }: History,
+        History { end, mut chain }: History,
         of: Of,
-    ) -> Result<Vec<NodeId>> {
+    ) -> Result<(Vec<NodeId>, Chain)> {
         let deadline = self.client.now() + TIMEOUT;
         let (mut compared, mut asked_at) = (Vec::new(), self.client.now());
         loop {
@@ -88,6 +90,10 @@ impl Target {
                 }
                 match self.client.chain_at(node, self.log, end).await {
                     Ok(found) if found == chain => compared.push(node),
+                    Ok(found) if compared.is_empty() && Box::pin(self.proves(found, chain)).await? => {
+                        chain = found;
+                        compared.push(node);
+                    }
                     Ok(found) => return Err(self.other(end, chain, found, node)),
                     Err(error) if error.refusal().is_some() => behind = true,
                     Err(error) if error.is_unavailable() => {}
@@ -95,7 +101,7 @@ impl Target {
                 }
             }
             if !behind && !compared.is_empty() {
-                return Ok(compared);
+                return Ok((compared, chain));
             }
             if self.client.now() >= deadline {
                 return Err(OperationError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: end.get() });
@@ -111,7 +117,7 @@ impl Target {
             info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
         let Some(node) = leader else { return self.prove(end, chain, Of::Leader).await.map(drop) };
         match self.client.chain_at(node, self.log, end).await {
-            Ok(found) if found == chain => Ok(()),
+            Ok(found) if Box::pin(self.proves(found, chain)).await? => Ok(()),
             Ok(found) => Err(self.other(end, chain, found, node)),
             Err(error) if error.refusal().is_some() => {
                 Err(OperationError::SourceMismatch { log: self.log, offset: end, why: error.to_string() })

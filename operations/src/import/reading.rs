@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use tidelog_engine::offline::{Dumped, LogFiles};
 use tidelog_engine::storage::Storage;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 
 use super::source::Stretch;
@@ -105,7 +105,7 @@ impl Reading<'_> {
     fn take(&mut self, dumped: Dumped<'_>) -> Result<ControlFlow<()>> {
         match dumped {
             Dumped::Batch { bytes, chain, .. } => {
-                let batch = AnyBatch::parse(bytes, BatchLimits::CAP);
+                let batch = StoredBatch::parse(bytes, BatchLimits::CAP);
                 self.batch(&batch.map_err(|error| self.refused(error.to_string()))?, chain)
             }
             Dumped::Removed { offsets, chain } => {
@@ -140,7 +140,7 @@ impl Reading<'_> {
     }
 
     /// Sends a batch, behind which the log has `chain`.
-    fn batch(&mut self, batch: &AnyBatch, chain: Chain) -> Result<ControlFlow<()>> {
+    fn batch(&mut self, batch: &StoredBatch, chain: Chain) -> Result<ControlFlow<()>> {
         let (Some(start), Some(last)) = (batch.base_offset(), batch.last_offset()) else {
             return Err(self.refused("a batch has a negative offset".to_owned()));
         };
@@ -176,7 +176,12 @@ impl Reading<'_> {
             return self.leave_out(last.plus(1), chain);
         }
         let chain = self.known(chain);
-        self.send(|history| Ok(vec![history.batch(&batch.without_transaction(), chain)]))
+        let step = match batch.plain() {
+            Some(plain) => self.history.batch(&plain.without_transaction().into(), chain),
+            // The tag covers the mark, so only the leader can remove it.
+            None => self.history.batch(batch, chain).naming_its_chain(),
+        };
+        self.send(|_| Ok(vec![step]))
     }
 
     /// The chain in the source, if it can continue the copied one.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
+use tidelog_engine::encryption::WrappedKey;
 use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, OfflineError};
 use tidelog_engine::replica::{Checkpoint, EntryId, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
@@ -14,12 +15,13 @@ use tidelog_state::checkpoint::{Positions, Uncovered};
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::{ApplyError, Catalogue};
 use tidelog_state::splits::{split_checkpoint, splits_in};
-use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits};
+use tidelog_wire::batch::{BatchHeader, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition, RaftIndex};
 use tidelog_wire::lengths::narrow;
 
 use super::reading::Skipped;
 use super::{Choices, Unproven};
+use crate::copy::by_master;
 use crate::error::{OperationError, Result};
 
 /// Data directories that no process uses.
@@ -205,6 +207,18 @@ impl Source {
             begins.push(begin);
         }
         Ok(begins)
+    }
+
+    /// The keys of a channel, from the catalogue and from the intact key files of all directories.
+    pub(super) fn keys(&self, generation: Generation) -> Result<Vec<WrappedKey>> {
+        let mut keys: BTreeSet<_> =
+            self.catalogue.iter().flat_map(|known| known.keys_of(generation)).copied().collect();
+        for files in
+            self.logs.iter().filter(|files| files.log.is_some_and(|log| log.generation == generation))
+        {
+            keys.extend(files.key_files(self.storage.as_ref())?.keys);
+        }
+        Ok(by_master(&keys))
     }
 
     /// What the copy may lack, because only a raft log has it.
@@ -397,7 +411,7 @@ impl Source {
         let (mut tail, wanted) = (Tail::new(), Offset(proven.get().saturating_sub(1))..Offset(u64::MAX));
         let mut take = |dumped: Dumped<'_>| {
             if let Dumped::Batch { bytes, chain, .. } = dumped
-                && let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP)
+                && let Ok(batch) = StoredBatch::parse(bytes, BatchLimits::CAP)
                 && let Some(base) = batch.base_offset()
                 && let Some(last) = batch.last_offset()
             {

@@ -15,7 +15,7 @@ use std::ops::{ControlFlow, Range};
 use serde::Serialize;
 use tidelog_engine::offline::{Dumped, LogFiles, OfflineError};
 use tidelog_engine::storage::Storage;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::records::{ControlRecord, TransactionEnd, transaction_end};
 
@@ -62,7 +62,7 @@ impl Aborted {
         for stretch in stretches {
             let mut take = |dumped: Dumped<'_>| {
                 if let Dumped::Batch { bytes, .. } = dumped
-                    && let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP)
+                    && let Ok(batch) = StoredBatch::parse(bytes, BatchLimits::CAP)
                     && (takes_unproven
                         || batch.base_offset().is_some_and(|base| !stretch.files.is_unproven(base)))
                 {
@@ -78,9 +78,9 @@ impl Aborted {
         Ok(found)
     }
 
-    fn add(&mut self, batch: &AnyBatch) {
+    fn add(&mut self, batch: &StoredBatch) {
         let (Some(base), producer) = (batch.base_offset(), batch.header().producer_id) else { return };
-        match transaction_end(batch) {
+        match batch.plain().map_or(Ok(None), transaction_end) {
             Ok(Some(end)) => {
                 let Some(start) = self.open.remove(&producer) else { return };
                 let first = ControlRecord::of(batch.bytes()).map_or(start, |record| record.first.max(start));
@@ -98,13 +98,13 @@ impl Aborted {
     }
 
     /// Whether the records of a transactional batch count as aborted.
-    pub(super) fn contains(&self, batch: &AnyBatch) -> bool {
+    pub(super) fn contains(&self, batch: &StoredBatch) -> bool {
         self.fate(batch) != Fate::Committed
     }
 
     /// The fate of a transactional batch.
     #[must_use]
-    pub fn fate(&self, batch: &AnyBatch) -> Fate {
+    pub fn fate(&self, batch: &StoredBatch) -> Fate {
         let ranges = self.ranges.get(&batch.header().producer_id);
         let Some((ranges, base)) = ranges.zip(batch.base_offset()) else { return Fate::Committed };
         let behind = ranges.partition_point(|(range, _)| range.end <= base);
@@ -137,14 +137,15 @@ mod tests {
     const ABORT: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
 
     /// The batch at another offset and of another producer.
-    fn batch(bytes: &[u8], base: i64, producer: i64) -> AnyBatch {
+    fn batch(bytes: &[u8], base: i64, producer: i64) -> StoredBatch {
         let mut bytes = bytes.to_vec();
         bytes[..8].copy_from_slice(&base.to_be_bytes());
         bytes[43..51].copy_from_slice(&producer.to_be_bytes());
-        if let Err(BatchError::Crc { found, .. }) = AnyBatch::parse(bytes.clone().into(), BatchLimits::CAP) {
+        if let Err(BatchError::Crc { found, .. }) = StoredBatch::parse(bytes.clone().into(), BatchLimits::CAP)
+        {
             bytes[17..21].copy_from_slice(&found.to_be_bytes());
         }
-        AnyBatch::parse(bytes.into(), BatchLimits::CAP).unwrap()
+        StoredBatch::parse(bytes.into(), BatchLimits::CAP).unwrap()
     }
 
     #[test]

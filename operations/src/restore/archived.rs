@@ -17,7 +17,7 @@ use super::report::RestoredLog;
 use super::{Scratch, Until};
 use crate::Progress;
 use crate::client::AdminClient;
-use crate::copy::{self, Created, History, Of, Target, WINDOW, chain_text, copy_batches};
+use crate::copy::{self, Created, Of, Target, WINDOW, chain_text, copy_batches};
 use crate::error::{OperationError, Result};
 use crate::ranges::Ranges;
 
@@ -95,15 +95,20 @@ impl Copier {
     /// Creates a channel, unless it exists. Returns its partitions, and the settings in which it differs from its
     /// source. An empty channel gets those of the source: a client may have created it.
     pub(super) async fn create(&self, channel: SavedChannel) -> Result<(Vec<Partition>, Vec<String>)> {
-        let (SavedChannel { template, logs }, client) = (channel, &self.client);
+        let (SavedChannel { template, keys, logs, .. }, client) = (channel, &self.client);
         let template = template.for_cluster(client).await?;
         let Created { generation, is_new } =
             copy::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
         let (info, mut partitions) = (client.channel(&template.name).await?, Vec::new());
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
-            let target =
-                Target { client: client.clone(), channel: template.name.clone(), log, is_restore: true };
+            let target = Target {
+                client: client.clone(),
+                channel: template.name.clone(),
+                log,
+                is_restore: true,
+                keys: keys.clone(),
+            };
             let (begin, _) = saved.begin();
             let found = if is_new { begin..begin } else { existing(&target, &saved).await? };
             partitions.push(Partition {
@@ -132,12 +137,12 @@ impl Copier {
             pass => pass?,
         };
         let (reading, mut missing) = (&pass.reading, pass.losses.clone());
-        let (History { end, chain }, channel, number) =
-            (reading.history, target.channel.clone(), target.log.partition.get());
+        let (end, channel, number) =
+            (reading.history.end, target.channel.clone(), target.log.partition.get());
         if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
             return Err(OperationError::BeyondUntil { channel, partition: number });
         }
-        let compared = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
+        let (compared, chain) = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
         let is_empty = *found_start == end && *resumed_at == end;
         let start =

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{Link, LogMode, Mirror, MirrorMarks};
-use tidelog_wire::access::Acl;
 use tidelog_wire::ids::{Generation, LogId};
 use tidelog_wire::protocol::{
     ConsumerRequest, MirrorRequest, MirrorState, OFFSETS_PER_REQUEST_MAX, Request, RequestError, RestoredCopy,
@@ -83,11 +82,7 @@ fn request(name: &str, mirror: &Mirror, logs: &[(&RestoredLog, &Link)], has_rule
         released.remove(&log.channel);
         channels.insert(log.log.generation, link.topic);
     }
-    let rules = rules.iter().filter(|_| has_rules).map(|((principal, resource), operations)| Acl {
-        principal: principal.clone(),
-        resource: resource.clone(),
-        operations: operations.clone(),
-    });
+    let rules = rules.iter().filter(|_| has_rules).map(|(key, operations)| key.with(operations.clone()));
     let (channels, released) = (channels.into_iter().collect(), released.into_iter().collect());
     MirrorRequest::Restore {
         name: name.to_owned(),

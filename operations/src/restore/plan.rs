@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
 use tidelog_state::archived::Extent;
@@ -15,7 +16,7 @@ use super::Until;
 use super::report::Restored;
 use super::source::Source;
 use super::transactions::Recorded;
-use crate::copy::Template;
+use crate::copy::{SourceKeys, Template};
 use crate::error::{OperationError, Result};
 
 /// The channels that the operator wants. The default is all that the cluster had.
@@ -32,6 +33,9 @@ pub struct Wanted {
 /// A channel in the archive.
 pub(super) struct SavedChannel {
     pub(super) template: Template,
+    pub(super) generation: Generation,
+    /// Set by [`Source::find_keys`], if the cluster encrypts.
+    pub(super) keys: Option<Arc<SourceKeys>>,
     /// By partition.
     pub(super) logs: Vec<SavedLog>,
 }
@@ -143,7 +147,7 @@ impl Source {
             }
             let mut template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
             template.is_mirrored = super::mirrors::link(&self.state, *generation, name).is_some();
-            channels.push(SavedChannel { template, logs });
+            channels.push(SavedChannel { template, generation: *generation, keys: None, logs });
         }
         Ok(channels)
     }

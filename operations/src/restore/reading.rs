@@ -13,7 +13,7 @@ use std::path::Path;
 use tidelog_archive::Manifest;
 use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, SegmentPath};
 use tidelog_engine::storage::Storage;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, ClusterId, Offset};
 
 use super::Until;
@@ -105,7 +105,7 @@ impl Reading {
         while self.history.end < limit
             && let Some(control) = self.transactions.end_oldest(self.history.end)
         {
-            steps.push(self.history.batch(control.as_ref(), None));
+            steps.push(self.history.batch(&control.into(), None));
         }
         steps
     }
@@ -151,7 +151,7 @@ impl Reading {
     fn take(&mut self, dumped: Dumped<'_>, steps: &pipe::Sender) -> Flow {
         match dumped {
             Dumped::Batch { appended, bytes, chain, .. } => {
-                let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
+                let batch = StoredBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
                 let offsets =
                     batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
                 let offsets = offsets.ok_or("a batch has a negative offset")?;
@@ -196,7 +196,7 @@ impl Reading {
     }
 
     /// Ends the copy before `offsets`.
-    fn stop(&mut self, offsets: Range<Offset>, batch: Option<&AnyBatch>) -> ControlFlow<()> {
+    fn stop(&mut self, offsets: Range<Offset>, batch: Option<&StoredBatch>) -> ControlFlow<()> {
         self.stopped_at = Some(self.limit().map_or(offsets.start, |limit| limit.min(offsets.start)));
         self.ahead = self.history.end;
         self.transactions.stop();
@@ -204,7 +204,7 @@ impl Reading {
     }
 
     /// Shows the open transactions what follows the copy.
-    fn look_ahead(&mut self, offsets: Range<Offset>, batch: Option<&AnyBatch>) -> ControlFlow<()> {
+    fn look_ahead(&mut self, offsets: Range<Offset>, batch: Option<&StoredBatch>) -> ControlFlow<()> {
         let is_newer = self.ends_at_known && self.known.is_some_and(|(end, _)| offsets.end > end);
         if is_newer || offsets.start != self.ahead {
             self.transactions.stop_looking();
@@ -220,7 +220,7 @@ impl Reading {
     fn send(
         &mut self,
         offsets: Range<Offset>,
-        batch: Option<&AnyBatch>,
+        batch: Option<&StoredBatch>,
         chain: Chain,
         steps: &pipe::Sender,
     ) -> Flow {

@@ -60,7 +60,7 @@ pub struct RestoredLog {
     pub log: LogId,
     /// First offset and end.
     pub offsets: [Offset; 2],
-    /// Chain at the end, on all compared nodes. It is that of the archive, unless records before it are lost.
+    /// Chain at the end, on all compared nodes. It is that of the archive, unless records are lost or newly encrypted.
     pub chain: String,
     pub compared: Vec<NodeId>,
     /// Offsets that the cluster had, and the archive cannot deliver.

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::{LogTransactions, TransactionStep};
-use tidelog_wire::batch::{AnyBatch, Batch};
+use tidelog_wire::batch::{Batch, StoredBatch};
 use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
@@ -92,7 +92,7 @@ impl Tracker {
     }
 
     /// Notes a batch of the copy.
-    pub(super) fn note(&mut self, base: Offset, batch: &AnyBatch) {
+    pub(super) fn note(&mut self, base: Offset, batch: &StoredBatch) {
         let Some(step) = TransactionStep::of(batch.header(), batch.bytes()) else { return };
         if let TransactionStep::End(record) = step {
             self.unknown_below.take_if(|below| *below <= record.stable);
@@ -122,7 +122,7 @@ impl Tracker {
     }
 
     /// Takes the next batch behind the copy.
-    pub(super) fn look_at(&mut self, batch: &AnyBatch) {
+    pub(super) fn look_at(&mut self, batch: &StoredBatch) {
         let producer = ProducerId(batch.header().producer_id);
         let is_commit = |record: ControlRecord| record.end == TransactionEnd::Committed;
         // The time of a control batch is that of the decision, so it is the same in all logs.
@@ -193,11 +193,11 @@ mod tests {
     fn the_time_of_the_decision_counts_for_until() {
         for (decided, end) in [(99, TransactionEnd::Committed), (100, TransactionEnd::Aborted)] {
             let mut tracker = Tracker::new(Recorded::default(), Some(Until::Time(TimestampMs(100))));
-            tracker.note(Offset(0), records(7).as_ref());
+            tracker.note(Offset(0), &records(7).into());
             tracker.stop();
-            tracker.look_at(records(8).as_ref());
+            tracker.look_at(&records(8).into());
             assert!(tracker.looks_ahead());
-            tracker.look_at(commit(7, 1, decided).as_ref());
+            tracker.look_at(&commit(7, 1, decided).into());
             let control = tracker.end_oldest(Offset(1)).unwrap();
             assert_eq!(ControlRecord::of(control.bytes()).unwrap().end, end, "decided at {decided}");
         }
@@ -210,8 +210,8 @@ mod tests {
         let mut transactions = LogTransactions::default();
         transactions.note(Offset(2), TransactionStep::Records(ProducerEpoch { id: ProducerId(7), epoch: 0 }));
         let mut tracker = Tracker::new(Recorded { end: Offset(3), transactions, is_used: true }, None);
-        tracker.note(Offset(0), records(7).as_ref());
-        tracker.note(Offset(2), records(7).as_ref());
+        tracker.note(Offset(0), &records(7).into());
+        tracker.note(Offset(2), &records(7).into());
         let control = ControlRecord::of(tracker.end_oldest(Offset(3)).unwrap().bytes()).unwrap();
         assert_eq!((control.end, control.first), (TransactionEnd::Aborted, Offset(2)));
     }
@@ -221,9 +221,9 @@ mod tests {
         let mut tracker =
             Tracker::new(Recorded { end: Offset(50), is_used: true, ..Recorded::default() }, None);
         assert!(!tracker.skip_to(Offset(51)) && tracker.skip_to(Offset(20)));
-        tracker.note(Offset(20), commit(7, 19, 1).as_ref());
+        tracker.note(Offset(20), &commit(7, 19, 1).into());
         assert!(!tracker.knows_all(Offset(49)) && tracker.knows_all(Offset(50)));
-        tracker.note(Offset(21), commit(8, 22, 1).as_ref());
+        tracker.note(Offset(21), &commit(8, 22, 1).into());
         assert!(tracker.knows_all(Offset(22)));
     }
 }

@@ -67,9 +67,32 @@ archive:
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
 
+# Encryption at rest. Keep a copy of the master keys outside of Kubernetes: no backup contains them.
+encryption:
+  # A Secret with the key `master.keys`, from `tidelog keys generate`. A node loads a changed one without a restart.
+  keysSecret: ""
+  # With that Secret, a new cluster encrypts from its first record on, and a running one once all pods have the key.
+  # With `false`, it waits for `tidelog keys enable`.
+  required: true
+
 mirror:
   # A Secret with a key `NAME.properties` for each source of a mirror, and the PEM files that these name.
   sourcesSecret: ""
+
+# Single sign-on. Other keys, such as `oidc.roles_claim`, go into `settings`.
+oidc:
+  # Such as https://login.example.com. Empty: no tokens.
+  issuer: ""
+  audience: ""
+  # A Secret with the key `ca.crt`, if the provider has an authority of its own.
+  caSecret: ""
+  console:
+    # Empty: the console accepts only passwords.
+    clientId: ""
+    # A Secret with the key `secret`. Empty: a public client.
+    clientSecret: ""
+    # Where browsers reach one pod, such as https://tidelog-{node}.example.com:7403.
+    url: ""
 
 # Shows and searches records of Avro, Protobuf and JSON Schema as JSON.
 schemas:

@@ -1,7 +1,6 @@
 //! Users, their permissions, quotas, and revoked certificates. Each front-end's broker reads them here.
 //!
-//! A rule belongs to a principal and a resource, and has all operations that the principal may do
-//! there. So rules for the same pair are merged, and a repeated change has no effect.
+//! Rules that differ only in their operations are merged. So a repeated change has no effect.
 //!
 //! The salts of all users belong to one cluster. A login shows the salt, and a name without a user gets one
 //! of the same cluster. So users with salts of a second cluster would be recognizable. The salts that Kafka's tools
@@ -13,23 +12,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_tls::scram;
-use tidelog_wire::access::{Acl, Operations, Principal, Resource, UserKeys};
+use tidelog_wire::access::{Acl, Effect, Operations, Principal, RuleKey, UserKeys};
 use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation, Revocations};
 use tidelog_wire::ids::{CertificateId, ClusterId};
 use tidelog_wire::quotas::{QUOTAS_MAX, QuotaChange, Quotas, Rates};
 
 use super::command::AccessChange;
+use crate::keys::has_valid_sizes;
 use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
-use crate::versions::QUOTAS_VERSION;
+use crate::versions::{DENIALS_VERSION, QUOTAS_VERSION};
 
 /// Maximum number of users.
 pub const USERS_MAX: u32 = 10_000;
 /// Maximum number of rules. One answer of the native protocol has space for all of them.
 pub const ACLS_MAX: u32 = 10_000;
 
-/// The operations that principals may do on resources.
-pub type Acls = BTreeMap<(Principal, Resource), Operations>;
+/// The operations of each rule.
+pub type Acls = BTreeMap<RuleKey, Operations>;
 
 impl Catalogue {
     /// What the cluster stores of a user's password. `None` if there is no such user.
@@ -52,11 +52,13 @@ impl Catalogue {
 
     /// All rules.
     pub fn rules(&self) -> impl Iterator<Item = Acl> {
-        self.acls.iter().map(|((principal, resource), operations)| Acl {
-            principal: principal.clone(),
-            resource: resource.clone(),
-            operations: operations.clone(),
-        })
+        self.acls.iter().map(|(key, operations)| key.with(operations.clone()))
+    }
+
+    /// Whether all nodes know denials, roles and ranges. A node that has not registered yet does if such a rule exists.
+    #[must_use]
+    pub fn knows_denials(&self) -> bool {
+        self.version_known() >= DENIALS_VERSION || !self.acls.keys().all(RuleKey::is_plain)
     }
 
     /// The names of all users, in order.
@@ -72,6 +74,7 @@ impl Catalogue {
 
     fn set_user(&mut self, name: String, keys: UserKeys) -> Result<(), Refusal> {
         check_user(&name, &keys)?;
+        self.check_sealed(&keys)?;
         let is_other = |found| self.salt_cluster().is_some_and(|known| known != found);
         if scram::salt_cluster(&keys, &name).is_some_and(is_other) {
             let problem = "the salt belongs to another cluster than those of the other users".to_owned();
@@ -147,14 +150,13 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(crate) fn allow(&mut self, acl: Acl) -> Result<(), Refusal> {
+    pub(crate) fn add_rule(&mut self, acl: Acl) -> Result<(), Refusal> {
         check_acl(&acl)?;
-        let Acl { principal, resource, operations } = acl;
-        let rule = (principal, resource);
+        let rule = acl.key();
         if count(self.acls.len()) >= ACLS_MAX && !self.acls.contains_key(&rule) {
             return Err(Refusal::TooMuchAccess { what: "rules".to_owned(), max: ACLS_MAX });
         }
-        Arc::make_mut(&mut self.acls).entry(rule).or_default().extend(operations);
+        Arc::make_mut(&mut self.acls).entry(rule).or_default().extend(acl.operations);
         Ok(())
     }
 
@@ -175,10 +177,11 @@ impl Catalogue {
                 if self.users.contains_key(&name) {
                     Arc::make_mut(&mut self.users).remove(&name);
                 }
-                // Otherwise, the next user of this name would have them.
+                // The next user of this name must not inherit allowances. A token or a certificate may have the name, so denials stay.
                 let user = Principal::User(name);
-                if self.acls.keys().any(|(principal, _)| *principal == user) {
-                    Arc::make_mut(&mut self.acls).retain(|(principal, _), _| *principal != user);
+                let stays = |key: &RuleKey| key.principal != user || key.effect == Effect::Deny;
+                if !self.acls.keys().all(stays) {
+                    Arc::make_mut(&mut self.acls).retain(|key, _| stays(key));
                 }
             }
             AccessChange::ChangeQuota(change) => self.change_quota(change)?,
@@ -189,16 +192,16 @@ impl Catalogue {
                 }
             }
             AccessChange::Allow(acl) => {
-                self.allow(acl.clone())?;
-                self.take_over_rule(acl);
+                self.add_rule(acl.clone())?;
+                self.take_over_rule(&acl);
             }
             AccessChange::Copy { mirror, rule } => self.copy_rule(&mirror, rule)?,
-            AccessChange::Withdraw(Acl { principal, resource, operations }) => {
-                let rule = (principal, resource);
+            AccessChange::Withdraw(acl) => {
+                let rule = acl.key();
                 if self.acls.contains_key(&rule) {
                     let acls = Arc::make_mut(&mut self.acls);
                     let left = acls.remove(&rule).unwrap_or_default();
-                    let left: Operations = left.difference(&operations).copied().collect();
+                    let left: Operations = left.difference(&acl.operations).copied().collect();
                     if !left.is_empty() {
                         acls.insert(rule, left);
                     }
@@ -217,7 +220,7 @@ pub(crate) fn check_user(name: &str, keys: &UserKeys) -> Result<(), Refusal> {
     if !Principal::is_name(name) {
         return Err(Refusal::InvalidAccess { problem: "the name of the user is not allowed".to_owned() });
     }
-    if !keys.is_valid() {
+    if !has_valid_sizes(keys) {
         return Err(Refusal::InvalidAccess {
             problem: "the keys of the password have wrong sizes".to_owned(),
         });
@@ -227,10 +230,10 @@ pub(crate) fn check_user(name: &str, keys: &UserKeys) -> Result<(), Refusal> {
 
 /// Checks a rule.
 pub(crate) fn check_acl(acl: &Acl) -> Result<(), Refusal> {
-    if acl.principal.is_valid_in_rule() && acl.resource.is_valid_in_rule() && !acl.operations.is_empty() {
+    if acl.check().is_ok() && !acl.operations.is_empty() {
         return Ok(());
     }
     Err(Refusal::InvalidAccess {
-        problem: "the rule has a name that is not allowed, or no operation".to_owned(),
+        problem: "the rule has a name or a range that is not allowed, or no operation".to_owned(),
     })
 }

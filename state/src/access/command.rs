@@ -7,6 +7,8 @@ use tidelog_wire::ids::CertificateId;
 use tidelog_wire::protocol::ArchivedAccess;
 use tidelog_wire::quotas::QuotaChange;
 
+use crate::versions::DENIALS_VERSION;
+
 encode_enum! {
     /// What changes in the access to the cluster. A repeated change has no further effect.
     #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,9 +16,9 @@ encode_enum! {
     pub enum AccessChange {
         /// Adds a user, or changes the password of an existing one.
         1 = SetUser { name: String, keys: UserKeys } since 1,
-        /// Removes a user and the rules for this user alone. A missing user is not an error.
+        /// Removes a user and the allowances for this user alone. A missing user is not an error.
         2 = RemoveUser { name: String } since 1,
-        /// Allows a principal more operations on a resource.
+        /// Adds operations to a rule, which may also be a denial.
         3 = Allow(rule: Acl) since version_of(rule),
         /// Takes operations away from a rule. A missing rule is not an error.
         4 = Withdraw(rule: Acl) since version_of(rule),
@@ -31,13 +33,16 @@ encode_enum! {
         8 = ChangeQuota(change: QuotaChange) since 2,
         /// Adds what is missing of an item, unless somebody has removed that since the first restore.
         9 = Restore(item: ArchivedAccess) since 2,
-        /// Sets the operations that a mirror allows a principal on a resource. They may be none.
+        /// Sets the operations that a mirror has copied into a rule. They may be none.
         10 = Copy { mirror: String, rule: Acl } since 2,
     }
 }
 
 /// The first apply version that can decode the rule.
-const fn version_of(rule: &Acl) -> u16 {
+fn version_of(rule: &Acl) -> u16 {
+    if !rule.key().is_plain() {
+        return DENIALS_VERSION;
+    }
     match rule.resource.kind {
         ResourceKind::Cluster | ResourceKind::Channel | ResourceKind::ConsumerGroup => 1,
         ResourceKind::Transaction => 2,

@@ -2,15 +2,15 @@
 //!
 //! 1. From the first restored item on, each removal leaves a tombstone. That includes the removal of something that an
 //!    interrupted restore has not reached yet.
-//! 2. A restore adds only what is missing and has no tombstone. The tombstone of a user also covers the rules for it.
+//! 2. A restore adds only what is missing and has no tombstone. The tombstone of a user also covers its allowances.
 //!
 //! One entry checks and adds, so a removal during a restore holds too. A tombstone is a hash: a collision leaves an item
-//! out, and never grants one. A full list may lack any removal, so it refuses every restore.
+//! out, and the restore names it. A full list may lack any removal, so it refuses every restore.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_wire::access::{Acl, Operation, Principal};
+use tidelog_wire::access::{Acl, Effect, Operation, Principal};
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::CertificateId;
 use tidelog_wire::protocol::ArchivedAccess;
@@ -88,7 +88,9 @@ impl Catalogue {
         match &item {
             ArchivedAccess::User { name, .. } => is_kept(of_user(name)).then_some(item),
             ArchivedAccess::Revocation { id, .. } => is_kept(of_revocation(*id)).then_some(item),
-            ArchivedAccess::Rule(Acl { principal: Principal::User(name), .. }) if !is_kept(of_user(name)) => {
+            ArchivedAccess::Rule(Acl { principal: Principal::User(name), effect: Effect::Allow, .. })
+                if !is_kept(of_user(name)) =>
+            {
                 None
             }
             ArchivedAccess::Rule(rule) => {
@@ -129,7 +131,7 @@ impl Catalogue {
         }
         match self.change_to_restore(item) {
             // A rule that a mirror has copied remains that mirror's.
-            Some(AccessChange::Allow(rule)) => self.allow(rule)?,
+            Some(AccessChange::Allow(rule)) => self.add_rule(rule)?,
             Some(change) => self.change_access(change).map(drop)?,
             None => {}
         }

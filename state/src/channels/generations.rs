@@ -509,6 +509,7 @@ impl Catalogue {
         if let Some(channel) = self.channels.get(&generation).cloned() {
             self.channels.remove_mut(&generation);
             self.balance.replicas.remove(&generation);
+            self.forget_keys(generation);
             debug_assert!(channel.pending_reports.is_empty(), "a channel is deleted with its last report");
             for group in &channel.groups {
                 if let Some(logs) = self.load.get_mut(group) {

@@ -109,7 +109,11 @@ impl Wanted {
             let (segment_bytes, epoch_base) = (catalogue.segment_bytes(channel), channel.epoch_base);
             self.open.push(begin.weight(), OpenLog { log, segment_bytes, epoch_base, begin, chain });
         }
-        if all_open {
+        // So the first append finds its key.
+        let awaits_key = channel.state == ChannelState::Creating
+            && catalogue.master_key().is_some()
+            && channel.logs_on(group).any(|log| catalogue.reported_key(log).is_none());
+        if all_open && !awaits_key {
             self.opened.push(1, (channel.generation, channel.partitions()));
         }
     }

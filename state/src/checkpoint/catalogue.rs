@@ -45,10 +45,12 @@ const WITH_ARCHIVES: u16 = 5;
 const WITH_SPLITS: u16 = 6;
 /// The version of a catalogue with settings or decisions for the balance.
 const WITH_BALANCE: u16 = 7;
-/// The version of the catalogue of a cluster with a name.
+/// The version of the catalogue of a cluster with a name, or with rules that deny, or name a role or a range.
 const WITH_NAME: u16 = 8;
 /// The version of a catalogue that has had a mirror, or has a channel that was not always writable.
 const WITH_MIRRORS: u16 = 9;
+/// The version of the catalogue of a cluster that encrypts.
+const WITH_KEYS: u16 = 10;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -94,7 +96,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, or 9 with mirrors or read-only channels; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, or 10 with encryption; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -134,6 +136,7 @@ impl Catalogue {
     /// | `links`           | list | generation (8), text mirror, topic id (16), first revision (8), halted (1), optional promotion as in entries; ascending by generation |
     /// | `revisions`       | list | generation (8), revision of its mode (8); ascending |
     /// | `unsettled`       | list | generation (8), list of partitions (4) that have not reported this revision; ascending |
+    /// | `keys`            | list | from version 10 on, optional: see `docs/formats/raft-log.md` |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -181,14 +184,19 @@ impl Catalogue {
         if self.state_version() >= WITH_MIRRORS {
             out.put(&self.mirrors);
         }
+        if self.state_version() >= WITH_KEYS {
+            out.put(&self.keys);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.mirrors != Mirrors::default() {
+        if self.keys.is_some() {
+            WITH_KEYS
+        } else if self.mirrors != Mirrors::default() {
             WITH_MIRRORS
-        } else if self.name.is_some() {
+        } else if self.name.is_some() || self.acls.keys().any(|key| !key.is_plain()) {
             WITH_NAME
         } else if self.balance != BalanceState::default() {
             WITH_BALANCE
@@ -214,7 +222,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_MIRRORS).contains(&version) {
+        if !(STATE_VERSION..=WITH_KEYS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -251,35 +259,44 @@ impl Catalogue {
         catalogue.events = from.get("events")?;
         catalogue.losses = from.get("losses")?;
         catalogue.failed_drills = from.map("failed_drills", FAILED_DRILLS_MAX)?.into_iter().collect();
-        if version >= WITH_QUOTAS {
-            catalogue.read_quotas(&mut from)?;
-        }
-        if version >= WITH_SHARE_GROUPS {
-            catalogue.share_groups = from.get("share_groups")?;
-        }
-        if version >= WITH_TOMBSTONES {
-            catalogue.tombstones = from.get("tombstones")?;
-        }
-        if version >= WITH_ARCHIVES {
-            catalogue.archives = from.set("archives", items(NODES_MAX))?;
-        }
-        if version >= WITH_SPLITS {
-            catalogue.lineage = from.get("lineage")?;
-        }
-        if version >= WITH_BALANCE {
-            catalogue.balance = from.get("balance")?;
-        }
-        if version >= WITH_NAME {
-            catalogue.name = from.get("name")?;
-        }
-        if version >= WITH_MIRRORS {
-            catalogue.mirrors = from.get("mirrors")?;
-        }
+        catalogue.read_additions(version, &mut from)?;
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
         from.end()?;
         Ok(catalogue)
+    }
+
+    /// Reads the fields that release 0.1 does not have.
+    fn read_additions(&mut self, version: u16, from: &mut FieldReader<'_>) -> Result<(), MalformedField> {
+        if version >= WITH_QUOTAS {
+            self.read_quotas(from)?;
+        }
+        if version >= WITH_SHARE_GROUPS {
+            self.share_groups = from.get("share_groups")?;
+        }
+        if version >= WITH_TOMBSTONES {
+            self.tombstones = from.get("tombstones")?;
+        }
+        if version >= WITH_ARCHIVES {
+            self.archives = from.set("archives", items(NODES_MAX))?;
+        }
+        if version >= WITH_SPLITS {
+            self.lineage = from.get("lineage")?;
+        }
+        if version >= WITH_BALANCE {
+            self.balance = from.get("balance")?;
+        }
+        if version >= WITH_NAME {
+            self.name = from.get("name")?;
+        }
+        if version >= WITH_MIRRORS {
+            self.mirrors = from.get("mirrors")?;
+        }
+        if version >= WITH_KEYS {
+            self.keys = from.get("keys")?;
+        }
+        Ok(())
     }
 
     fn check_placement(&mut self) -> Result<(), MalformedField> {

@@ -33,6 +33,8 @@ const WITH_SPLITS: u16 = 5;
 const WITH_KEYS: u16 = 6;
 /// The version of a state with logs that are or were mirrored or read-only, or have copied gaps.
 const WITH_MIRRORS: u16 = 7;
+/// The version of a state with logs that take only encrypted records.
+const WITH_ENCRYPTION: u16 = 8;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -135,7 +137,7 @@ impl DataState {
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1 to 7; a reader refuses every value it does not know      |
+    /// | `version`         |    2 | 1 to 8; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -150,7 +152,8 @@ impl DataState {
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
     /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`], and version 4 the
     /// [`OwnedProducers`] by log. Version 5 adds the [`Splits`], and version 6 the [`IdempotencyKeys`].
-    /// Version 7 ends with optional [`MirrorMarks`] for each item of `marks`.
+    /// Version 7 has optional [`MirrorMarks`] for each item of `marks`, and version 8 then an optional
+    /// [`KeyMark`](crate::keys::KeyMark) for each.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
@@ -180,11 +183,17 @@ impl DataState {
                 out.put(&(*mirror != MirrorMarks::default()).then(|| mirror.clone()));
             }
         }
+        for marks in self.marks.values().filter(|_| version >= WITH_ENCRYPTION) {
+            out.put(&marks.key);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this state.
     fn version(&self) -> u16 {
+        if self.marks.values().any(|marks| marks.key.is_some()) {
+            return WITH_ENCRYPTION;
+        }
         if self.marks.values().any(|marks| marks.mirror != MirrorMarks::default()) {
             return WITH_MIRRORS;
         }
@@ -211,7 +220,7 @@ impl DataState {
     pub(crate) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
-        if !(STATE_VERSION..=WITH_MIRRORS).contains(&version) {
+        if !(STATE_VERSION..=WITH_ENCRYPTION).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_DATA, 0])?;
@@ -252,6 +261,9 @@ impl DataState {
             }
             marks.mirror = mirror.unwrap_or_default();
         }
+        for marks in state.marks.values_mut().filter(|_| version >= WITH_ENCRYPTION) {
+            marks.key = from.get("key")?;
+        }
         if version != state.version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
@@ -278,6 +290,7 @@ mod tests {
             before_gap: Some(Offset(10)),
             goal: CompactionGoal { keys: Offset(77), tombstones: Offset(70) },
             mirror: MirrorMarks::default(),
+            key: None,
         };
         [(LOG, marks)].into()
     }

@@ -89,9 +89,9 @@ pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
     for log in checkpoint.logs.iter().filter(|log| !log.closed && !log.producers.is_empty()) {
         let Some(&from) = from.get(&log.log).filter(|from| **from < log.state.end) else { continue };
         let owned = state.producers.entry(log.log).or_default();
-        engine.produced_batches(log.log, &(from..log.state.end), |id, base, records| {
+        engine.produced_batches(log.log, &(from..log.state.end), |id, base, batch| {
             if log.producers.contains(id) {
-                owned.note_salvaged(id, base, records);
+                owned.note_salvaged(id, base, batch);
             }
         })?;
         owned.catch_up(&log.producers);

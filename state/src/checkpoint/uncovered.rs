@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::replica::EntryId;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::fields::MalformedField;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
 use tidelog_wire::records::TransactionEnd::Committed;
@@ -69,7 +69,7 @@ impl Uncovered {
             if let Command::Mirror { log, batches, .. } = &command {
                 let mut rest = batches.clone();
                 let batches =
-                    std::iter::from_fn(|| AnyBatch::take_first(&mut rest, BatchLimits::CAP).ok()?);
+                    std::iter::from_fn(|| StoredBatch::take_first(&mut rest, BatchLimits::CAP).ok()?);
                 let last = batches.last().and_then(|last| last.last_offset());
                 let last = last.max(self.last_copied.get(log).copied()).filter(|_| !moved.contains(log));
                 self.last_copied.extend(last.map(|last| (*log, last)));

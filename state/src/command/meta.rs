@@ -17,6 +17,7 @@ use crate::channels::settings::{Setting, Settings};
 use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
 use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, Want};
+use crate::keys::KeyChange;
 use crate::mirrors::{MirrorChange, ModeReport};
 use crate::queues::ShareChange;
 use crate::splits::{Split, SplitPlan};
@@ -157,6 +158,8 @@ encode_enum! {
         34 = ChangeMirror { name: String, id: u64, change: Box<MirrorChange> } since 2 => Member,
         /// Logs that have the mode of their channel, as their leader has applied it. At most [`LOGS_PER_ENTRY_MAX`].
         35 = ReportModes(reports: Vec<ModeReport>) since 2 => Member,
+        /// Changes the keys of encryption at rest.
+        36 = ChangeKeys(change: KeyChange) since 2 => Member,
     }
 }
 
@@ -192,7 +195,7 @@ impl MetaCommand {
 }
 
 /// The numbers of the commands that can have a cause.
-const AUDITED: [u8; 14] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33, 34];
+const AUDITED: [u8; 15] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33, 34, 36];
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -73,6 +73,7 @@ macro_rules! case {
 type Golden = (&'static str, &'static [u8], Command);
 
 mod events;
+mod keys;
 mod mirrored_logs;
 mod mirrors;
 mod queues;
@@ -84,6 +85,7 @@ fn golden() -> Vec<Golden> {
         golden_of_first_release(),
         transactions::golden(),
         queues::golden(),
+        keys::golden(),
         mirrored_logs::golden(),
         mirrors::golden(),
     ]
@@ -105,10 +107,12 @@ fn golden_of_access() -> Vec<Golden> {
     };
     let changes = KeysChanges { sha256: KeysChange::Remove, sha512: KeysChange::Set(keys(64)) };
     let keys = UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) };
-    let acl = |principal: &str, operations: &str, resource: &str| Acl {
-        principal: principal.parse().unwrap(),
-        resource: resource.parse().unwrap(),
-        operations: Operation::parse_list(operations).unwrap(),
+    let acl = |principal: &str, operations: &str, resource: &str| {
+        Acl::allow(
+            principal.parse().unwrap(),
+            resource.parse().unwrap(),
+            Operation::parse_list(operations).unwrap(),
+        )
     };
     let name = "alice".to_owned();
     let id = tidelog_wire::ids::CertificateId(0xabcd);

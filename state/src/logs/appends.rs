@@ -22,7 +22,7 @@ use tidelog_engine::replica::{
 use tidelog_engine::seeded;
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
-use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits};
+use tidelog_wire::batch::{Batch, BatchError, BatchHeader, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -47,7 +47,7 @@ pub(crate) struct Append {
     pub(crate) append_time: TimestampMs,
     /// Who has sent it, if the entry says so.
     pub(crate) owner: Option<Owner>,
-    /// The batch as the client sent it.
+    /// The batch as the client sent it, or encrypted.
     pub(crate) batch: Bytes,
 }
 
@@ -221,6 +221,12 @@ impl DataMachine {
             if let Some(refusal) = opened.refuse_copied_transaction(&next.batch, &state) {
                 return Ok(refusal.into());
             }
+            // A copy keeps the key that it has in its source.
+            if let Some(refusal) =
+                opened.refuse_stale_key(log, &next.batch).filter(|_| !next.batch.header().is_encrypted())
+            {
+                return Ok(refusal);
+            }
             let is_gap = next.batch.count() == 0 && self.readers.apply_version(group) >= MIRRORS_VERSION;
             let outcome = self.append_one(log, next)?;
             if let Some(opened) = self.logs.get(&log).filter(|_| is_gap) {
@@ -264,10 +270,10 @@ pub(crate) fn judge(
     let is_transactional = || BatchHeader::parse(&batch).is_ok_and(|header| header.is_transactional());
     let parsed = match source {
         Source::Copy(after) if after.is_some() || is_transactional() => {
-            AnyBatch::parse(batch, BatchLimits::CAP).map(Batch::copied)
+            StoredBatch::parse(batch, BatchLimits::CAP).map(Batch::copied)
         }
-        Source::Producer | Source::Copy(_) => Batch::parse(batch, BatchLimits::CAP),
-        Source::Transaction => Batch::parse_transactional(batch, BatchLimits::CAP),
+        Source::Producer | Source::Copy(_) => Batch::parse_stored(batch, BatchLimits::CAP, false),
+        Source::Transaction => Batch::parse_stored(batch, BatchLimits::CAP, true),
     };
     let batch = match parsed {
         Ok(batch) => batch,
@@ -310,7 +316,7 @@ impl OpenedLog {
         pending: usize,
     ) -> bool {
         let together = earlier.len();
-        if together == 0 && self.mode() != LogMode::Writable {
+        if together == 0 && self.mode() != LogMode::Writable || self.has_stale_key(&next.batch) {
             return false;
         }
         let Some(producer) = next.producer else { return together < TOGETHER_MAX };
@@ -381,7 +387,7 @@ impl OpenedLog {
         if matches!(known, Some(Outcome::Appended { .. })) {
             known
         } else {
-            self.refuse_client(log).or(known)
+            self.refuse_client(log).or_else(|| self.refuse_stale_key(log, &next.batch)).or(known)
         }
     }
 
@@ -400,7 +406,7 @@ impl OpenedLog {
         }
         Some(Outcome::Refused(match (verdict, resumes) {
             (SequenceCheck::Duplicate(batch), _)
-                if producers.has_salvaged_other(producer, batch.base_offset, &next.batch) =>
+                if producers.equals_salvaged(producer, batch.base_offset, &next.batch) == Some(false) =>
             {
                 Refusal::OutOfOrderSequence {
                     producer,

@@ -54,6 +54,9 @@ impl DataMachine {
                 opened.writer.end_segment(base).map_err(cannot("end a segment"))?;
                 Outcome::SegmentEnded
             }
+            LogCommand::UseKey { key, replaces } => {
+                opened.use_key(key, replaces).map_err(cannot("end a segment"))?
+            }
             LogCommand::SetSegmentBytes { bytes } => {
                 opened.writer.set_segment_bytes(bytes);
                 Outcome::Noted
@@ -108,6 +111,7 @@ impl OpenedLog {
             LogCommand::Compact { goal } => (goal.keys, first),
             LogCommand::SetCursor { offset, .. } => (offset, first),
             LogCommand::EndSegment { .. }
+            | LogCommand::UseKey { .. }
             | LogCommand::SetSegmentBytes { .. }
             | LogCommand::ExpireProducers { .. }
             | LogCommand::EvictProducers { .. }

@@ -4,6 +4,7 @@
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
+use tidelog_wire::keys::KeyId;
 use tidelog_wire::{encode_enum, encode_struct};
 
 use crate::channels::LogEnd;
@@ -43,6 +44,9 @@ encode_enum! {
         9 = SetSegmentBytes { bytes: u64 } since 1,
         /// Evicts idempotent producers whose last record is below this offset, as long as the log has too many.
         10 = EvictProducers { below: Offset } since 2,
+        /// Ends the active segment, and refuses plain batches and earlier keys from then on. Changes nothing unless the
+        /// log still has the key that this one `replaces`.
+        11 = UseKey { key: KeyId, replaces: Option<KeyId> } since 2,
     }
 }
 

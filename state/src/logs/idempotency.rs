@@ -105,7 +105,7 @@ impl IdempotencyKeys {
         let own = self.counts.get(&name.owner).copied().unwrap_or(0);
         match self.all.get(name) {
             Some(known) if known.content == key.content => Ok(Known { used, ..*known }),
-            Some(_) => Err(Refusal::KeyReused),
+            Some(known) => Err(Refusal::KeyReused { content: known.content }),
             None if own >= share(TableSizes::current().keys_max, self.all.size() - own) => {
                 Err(Refusal::TooManyKeys { kept: wide(own) })
             }

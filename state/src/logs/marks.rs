@@ -23,6 +23,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::Offset;
 
 use crate::command::items;
+use crate::keys::KeyMark;
 use crate::mirrors::MirrorMarks;
 use crate::shared::Shared;
 
@@ -44,9 +45,11 @@ pub struct Marks {
     pub goal: CompactionGoal,
     /// Who may append, and the state of a copy.
     pub mirror: MirrorMarks,
+    /// The key of new batches. `None` while the log takes plain ones.
+    pub key: Option<KeyMark>,
 }
 
-/// The fields of release 0.1. A checkpoint has [`Marks::mirror`] in a list of its own.
+/// The fields of release 0.1. A checkpoint has the others in lists of their own.
 impl Field for Marks {
     fn write(&self, out: &mut FieldWriter) {
         out.map(&self.cursors, items(CURSORS_PER_LOG_MAX));
@@ -60,6 +63,7 @@ impl Field for Marks {
             before_gap: from.get("before_gap")?,
             goal: from.get("goal")?,
             mirror: MirrorMarks::default(),
+            key: None,
         })
     }
 }

@@ -36,6 +36,7 @@ use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::group_producers::GroupProducers;
+use super::retry_hashes::records_hash;
 use crate::cluster::JUMP;
 use crate::command::Owner;
 use crate::machine::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
@@ -79,9 +80,9 @@ impl OwnedProducers {
         self.count == 0 && self.salvaged.is_empty()
     }
 
-    /// Notes the `records` of a batch that a recovery has found in a frame.
-    pub(crate) fn note_salvaged(&mut self, id: ProducerId, base: Offset, records: &[u8]) {
-        self.note_hash(id, base, xxh3_64(records));
+    /// Notes the records of a `batch` that a recovery has found in a frame.
+    pub(crate) fn note_salvaged(&mut self, id: ProducerId, base: Offset, batch: &[u8]) {
+        self.note_hash(id, base, records_hash(batch));
     }
 
     fn note_hash(&mut self, id: ProducerId, base: Offset, hash: u64) {
@@ -155,7 +156,7 @@ impl Producers {
         let hash = match is_of_kafka(id) {
             _ if batch.count() < count => hash_after_compaction(id, batch),
             true => fingerprint(batch),
-            false => xxh3_64(&batch.body()),
+            false => records_hash(batch.bytes()),
         };
         self.owned.note_hash(id, stored.base_offset, hash);
     }
@@ -197,14 +198,11 @@ impl Producers {
         self.owned.owners.iter().map(|(owner, own)| (*owner, own.count()))
     }
 
-    /// Whether the batch at `base` is a copy or comes from a recovery, and has other records than those of `batch`.
-    pub(super) fn has_salvaged_other(&self, id: ProducerId, base: Offset, batch: &Batch) -> bool {
-        let hash = self.owned.salvaged.get(&id).and_then(|hashes| hashes.get(&base));
-        hash.is_some_and(|hash| {
-            let is_same = [xxh3_64(&batch.body()), hash_after_compaction(id, batch)].contains(hash)
-                || is_of_kafka(id) && is_retry(*hash, fingerprint(batch));
-            !is_same
-        })
+    /// Whether the batch at `base` has the records of `batch`. `None` unless it is a copy or comes from a recovery.
+    pub(super) fn equals_salvaged(&self, id: ProducerId, base: Offset, batch: &Batch) -> Option<bool> {
+        let hash = self.owned.salvaged.get(&id)?.get(&base)?;
+        let is_same = [records_hash(batch.bytes()), hash_after_compaction(id, batch)].contains(hash);
+        Some(is_same || is_of_kafka(id) && is_retry(*hash, fingerprint(batch)))
     }
 
     /// `None` if `owner` has or can get this producer, also after `pending` other batches of any principal. Otherwise the
@@ -334,7 +332,7 @@ const TIME_BITS: u64 = 0xffff_fff8;
 /// Identifies a batch that a Kafka broker may have compressed anew.
 fn fingerprint(batch: &Batch) -> u64 {
     let time = (batch.header().base_timestamp.cast_unsigned() << 3) & TIME_BITS;
-    (xxh3_64(&batch.body()) << 32) | time | u64::from(batch.codec().number())
+    (records_hash(batch.bytes()) << 32) | time | u64::from(batch.codec().number())
 }
 
 /// Identifies a batch of which the source's compaction has removed some records. tidelog keeps the time of its first

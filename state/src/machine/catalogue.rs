@@ -37,6 +37,7 @@ use crate::cluster::events::{self, FailedDrill};
 use crate::cluster::{BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
 use crate::command::{Audited, MetaCommand};
 use crate::groups::Claim;
+use crate::keys::Keys;
 use crate::mirrors::Mirrors;
 use crate::outcome::{Outcome, Refusal};
 use crate::queues::ShareGroups;
@@ -99,6 +100,8 @@ pub struct Catalogue {
     pub(crate) balance: BalanceState,
     pub(crate) name: Option<ClusterName>,
     pub(crate) mirrors: Mirrors,
+    /// `None` if the cluster does not encrypt.
+    pub(crate) keys: Option<Keys>,
 }
 
 impl Catalogue {
@@ -157,6 +160,7 @@ impl Catalogue {
             balance: BalanceState::default(),
             name: None,
             mirrors: Mirrors::default(),
+            keys: None,
         }
     }
 
@@ -208,6 +212,7 @@ impl Catalogue {
             MetaCommand::ChangeDefaults { prefix, set, reset } => self.change_defaults(prefix, set, &reset),
             MetaCommand::ChangeAccess(change) => self.change_access(change),
             MetaCommand::DeleteChannels(generations) => Ok(self.delete_channels(generations)),
+            MetaCommand::ChangeKeys(change) => self.change_keys(change),
             MetaCommand::MintProducer => self.mint_producer(),
             MetaCommand::ClaimConsumerGroups { group, above, names } => {
                 self.claim_consumer_groups(group, above, names)

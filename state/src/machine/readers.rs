@@ -13,6 +13,7 @@ use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::groups::ConsumerGroups;
+use crate::keys::{KeyMark, LogKey};
 use crate::logs::{Producers, SharedMarks, SharedProducers};
 use crate::mirrors::{LogMode, MirrorMarks};
 use crate::queues::{Queues, SharedQueues};
@@ -81,6 +82,13 @@ impl LogReaders {
     #[must_use]
     pub fn mode(&self, log: LogId) -> Option<LogMode> {
         self.by_log.view().get(&log).map(|open| open.marks.read(|marks| marks.mirror.mode))
+    }
+
+    /// The key that a log demands, and the end of its plain records. `None` if it has none, or is not open here.
+    #[must_use]
+    pub fn log_key(&self, log: LogId) -> Option<LogKey> {
+        let of = |mark: &KeyMark| LogKey { key: mark.key, plain_end: mark.plain_end };
+        self.by_log.view().get(&log)?.marks.read(|marks| marks.key.as_ref().map(of))
     }
 
     /// The mode of a log and the state of its copy. `None` if the log is not open here.

@@ -13,7 +13,7 @@ use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::{EntryId, PRODUCERS_MAX, StoredAt};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
-use tidelog_wire::batch::{AnyBatch, BatchError, BatchLimits};
+use tidelog_wire::batch::{BatchError, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
 
 use super::frames::{Frame, Frames, bad, furthest, is_gap, offsets};
@@ -55,6 +55,9 @@ impl DataMachine {
             Ok(planned) => planned,
             Err(refusal) => return Ok(refusal.of(log)),
         };
+        if let Some(refusal) = frames.iter().find_map(|frame| opened.refuse_stale_key(log, &frame.batch)) {
+            return Ok(refusal);
+        }
         if !continues {
             let start = marks.log_start(&reader);
             let began_at = (start.max(fetched.start) >= reader.end()).then_some(append_time);
@@ -130,8 +133,8 @@ impl DataMachine {
     }
 }
 
-fn parse(mut batches: Bytes) -> Result<Vec<AnyBatch>, BatchError> {
-    std::iter::from_fn(|| AnyBatch::take_first(&mut batches, BatchLimits::CAP).transpose()).collect()
+fn parse(mut batches: Bytes) -> Result<Vec<StoredBatch>, BatchError> {
+    std::iter::from_fn(|| StoredBatch::take_first(&mut batches, BatchLimits::CAP).transpose()).collect()
 }
 
 impl OpenedLog {
@@ -153,13 +156,13 @@ impl OpenedLog {
     fn plan_copy(
         &self,
         fetched: &Fetched,
-        mut batches: Vec<AnyBatch>,
+        mut batches: Vec<StoredBatch>,
     ) -> Result<(Vec<Frame>, Vec<Frame>), ModeRefusal> {
         let (reader, Fetched { start, gap_to, source_end, .. }) = (self.writer.reader(), *fetched);
         let end = reader.end();
-        let known = batches.iter().take_while(|batch| offsets(batch).end <= end.max(start)).count();
+        let known = batches.iter().take_while(|batch| offsets(batch.header()).end <= end.max(start)).count();
         batches.drain(..known);
-        let entry_end = batches.iter().map(|batch| offsets(batch).end).fold(gap_to, Offset::max);
+        let entry_end = batches.iter().map(|batch| offsets(batch.header()).end).fold(gap_to, Offset::max);
         if entry_end.max(start) > furthest(end) {
             return Err(bad(entry_end.max(start), "it is too far above the end of the copy"));
         }
@@ -170,7 +173,7 @@ impl OpenedLog {
         let epoch = reader.epoch_at(Offset(end.get().saturating_sub(1))).unwrap_or_default();
         let mut frames = Frames::behind(end, epoch, reader.transactions(LogTransactions::clone));
         frames.skip(match batches.first() {
-            Some(first) if !is_gap(first) => offsets(first).start.min(start),
+            Some(first) if !is_gap(first) => offsets(first.header()).start.min(start),
             None if source_end != start && gap_to < start => return Ok((Vec::new(), Vec::new())),
             Some(_) | None => start,
         });

@@ -2,7 +2,7 @@
 //!
 //! | the source has | the copy gets |
 //! |---|---|
-//! | a batch with records, or a control batch of tidelog | the same bytes |
+//! | a batch with records, or a control batch of tidelog | the bytes of the entry, which the leader may have encrypted |
 //! | a control batch of Kafka | one with the same outcome, and with `first` and `stable` |
 //! | a batch without records, or missing offsets | a gap |
 //! | such offsets at the end | a gap, and an abort of [`GAP_PRODUCER`] at the last one. Without it, some clients stay before the end |
@@ -16,7 +16,7 @@ use std::ops::Range;
 
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
-use tidelog_wire::batch::{AnyBatch, Batch, Codec};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, Codec, StoredBatch};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use tidelog_wire::records::{ControlRecord, TransactionEnd, instead_of_removed, transaction_end};
 
@@ -35,13 +35,13 @@ pub(super) fn furthest(end: Offset) -> Offset {
 }
 
 /// The offsets of a batch of the source. A negative base gives offsets beyond every log.
-pub(super) fn offsets(batch: &AnyBatch) -> Range<Offset> {
-    let (base, delta) = (batch.header().base_offset.cast_unsigned(), batch.header().last_offset_delta);
+pub(super) fn offsets(header: &BatchHeader) -> Range<Offset> {
+    let (base, delta) = (header.base_offset.cast_unsigned(), header.last_offset_delta);
     Offset(base)..Offset(base.saturating_add(u64::from(delta.unsigned_abs()) + 1))
 }
 
 /// Whether the batch only stands for offsets whose records are gone.
-pub(super) fn is_gap(batch: &AnyBatch) -> bool {
+pub(super) fn is_gap(batch: &StoredBatch) -> bool {
     batch.count() == 0
         || batch.is_control() && *batch.bytes() == instead_of_removed(batch.header().base_offset)
 }
@@ -75,8 +75,8 @@ impl Frames {
     }
 
     /// Adds a batch of the source, in an entry after which the log ends at `entry_end`.
-    pub(super) fn copy(&mut self, batch: AnyBatch, entry_end: Offset) -> Result<(), ModeRefusal> {
-        let (Range { start: base, end }, header) = (offsets(&batch), *batch.header());
+    pub(super) fn copy(&mut self, batch: StoredBatch, entry_end: Offset) -> Result<(), ModeRefusal> {
+        let (Range { start: base, end }, header) = (offsets(batch.header()), *batch.header());
         let producer = ProducerEpoch { id: ProducerId(header.producer_id), epoch: header.producer_epoch };
         let open = self.transactions.open();
         let (is_open, is_full) = (open.contains_key(&producer.id), open.len() >= OPEN_TRANSACTIONS_MAX);
@@ -92,8 +92,8 @@ impl Frames {
             if end < entry_end { self.gap(end) } else { self.last_gap(end) }
         } else if base < self.end {
             return Err(bad(base, "its batch overlaps the one before"));
-        } else if batch.is_control() {
-            self.control(&batch, producer)?;
+        } else if let Some(control) = batch.plain().filter(|batch| batch.is_control()) {
+            self.control(control, producer)?;
         } else if batch.is_transactional() && !(ProducerId::ZERO..GAP_PRODUCER).contains(&producer.id) {
             return Err(bad(base, "its transaction has no valid producer"));
         } else if batch.is_transactional() && is_full && !is_open {
@@ -169,7 +169,7 @@ impl Frames {
         if let Some(step) = TransactionStep::of(batch.header(), batch.bytes()) {
             self.transactions.note(self.end, step);
         }
-        self.end = self.end.plus(length(&offsets(batch.as_ref())));
+        self.end = self.end.plus(length(&offsets(batch.header())));
         self.all.push(Frame { batch, epoch: self.epoch });
     }
 }

@@ -251,8 +251,8 @@ impl Catalogue {
         let space = RELEASED_MAX.saturating_sub(mirror.released.len());
         mirror.released.extend(released.into_iter().take(space));
         // It also lists what an operator has withdrawn, or it would grant that again.
-        for Acl { principal, resource, operations } in rules {
-            let key = (principal, resource);
+        for rule in rules {
+            let (key, operations) = (rule.key(), rule.operations);
             if !operations.is_empty() && mirror.rules.len() < items(ACLS_MAX) {
                 Arc::make_mut(&mut mirror.rules).entry(key).or_default().extend(operations);
             }

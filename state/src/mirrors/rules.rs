@@ -1,4 +1,4 @@
-//! The permissions that a mirror has copied. It withdraws no others.
+//! The permissions that a mirror has copied. It withdraws no others. The same holds for denials.
 //!
 //! | event | result |
 //! |---|---|
@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_wire::access::{Acl, Operations, Principal, Resource};
+use tidelog_wire::access::{Acl, Effect, Operations, RuleKey};
 use tidelog_wire::protocol::MirrorState;
 
 use super::change::MirrorRefusal;
@@ -21,35 +21,39 @@ use crate::command::items;
 use crate::machine::catalogue::Catalogue;
 use crate::outcome::Refusal;
 
-type Key = (Principal, Resource);
-
 impl Catalogue {
-    /// The rules for [`AccessChange::Copy`] with which the mirror `name` gets the `wanted` ones. Those that shrink come first.
+    /// The rules for [`AccessChange::Copy`] with which the mirror `name` gets the `wanted` ones.
+    ///
+    /// All steps that restrict come first, so no state in between allows more than the first or the last one. In each half, steps
+    /// that free space come first.
     #[must_use]
     pub fn rules_to_copy(&self, name: &str, wanted: &Acls) -> Vec<Acl> {
         let Some(mirror) = self.mirror(name) else { return Vec::new() };
-        let (mut shrinking, mut growing) = (Vec::new(), Vec::new());
+        let mut phases: [Vec<Acl>; 4] = Default::default();
+        let [allow_less, deny_more, deny_less, allow_more] = &mut phases;
         for key in wanted.keys().chain(mirror.rules.keys()).collect::<BTreeSet<_>>() {
-            let (before, operations) = (of(&mirror.rules, key), of(wanted, key));
-            if &operations - &self.granted_by_operators(key) != before {
-                let list = if before.is_subset(&operations) { &mut growing } else { &mut shrinking };
-                list.push(Acl { principal: key.0.clone(), resource: key.1.clone(), operations });
-            }
+            let (before, after) =
+                (of(&mirror.rules, key), &of(wanted, key) - &self.granted_by_operators(key));
+            let (strictest, restricting, relaxing) = match key.effect {
+                Effect::Allow => (&before & &after, &mut *allow_less, &mut *allow_more),
+                Effect::Deny => (&before | &after, &mut *deny_more, &mut *deny_less),
+            };
+            relaxing.extend((strictest != after).then(|| key.with(after)));
+            restricting.extend((strictest != before).then(|| key.with(strictest)));
         }
-        shrinking.append(&mut growing);
-        shrinking
+        phases.concat()
     }
 
     pub(crate) fn copy_rule(&mut self, name: &str, rule: Acl) -> Result<(), Refusal> {
         let mirror = self.mirror(name).filter(|mirror| mirror.state != MirrorState::Promoted);
         let rules = &mirror.ok_or_else(|| MirrorRefusal::Stale { name: name.to_owned() })?.rules;
-        let key = (rule.principal.clone(), rule.resource.clone());
+        let key = rule.key();
         if rules.len() >= items(ACLS_MAX) && !rules.contains_key(&key) {
             return Err(Refusal::TooMuchAccess { what: "rules".to_owned(), max: ACLS_MAX });
         }
         let (before, after) = (of(rules, &key), &rule.operations - &self.granted_by_operators(&key));
         if !after.is_subset(&before) {
-            self.allow(Acl { operations: &after - &before, ..rule.clone() })?;
+            self.add_rule(Acl { operations: &after - &before, ..rule.clone() })?;
         }
         self.set_copied(name, &key, after);
         let operations = &before - &self.copied(&key);
@@ -57,8 +61,8 @@ impl Catalogue {
     }
 
     /// An operator has granted `rule`, so no mirror may withdraw it.
-    pub(crate) fn take_over_rule(&mut self, rule: Acl) {
-        let (key, mirrors) = ((rule.principal, rule.resource), self.mirrors.by_name.clone());
+    pub(crate) fn take_over_rule(&mut self, rule: &Acl) {
+        let (key, mirrors) = (rule.key(), self.mirrors.by_name.clone());
         for (name, mirror) in &mirrors {
             if let Some(copied) = mirror.rules.get(&key) {
                 self.set_copied(name, &key, copied - &rule.operations);
@@ -66,15 +70,15 @@ impl Catalogue {
         }
     }
 
-    fn copied(&self, key: &Key) -> Operations {
+    fn copied(&self, key: &RuleKey) -> Operations {
         self.mirrors().flat_map(|(_, mirror)| of(&mirror.rules, key)).collect()
     }
 
-    fn granted_by_operators(&self, key: &Key) -> Operations {
+    fn granted_by_operators(&self, key: &RuleKey) -> Operations {
         &of(&self.acls, key) - &self.copied(key)
     }
 
-    fn set_copied(&mut self, name: &str, key: &Key, operations: Operations) {
+    fn set_copied(&mut self, name: &str, key: &RuleKey, operations: Operations) {
         let Some(mirror) = self.mirrors.by_name.get_mut(name) else { return };
         let rules = Arc::make_mut(&mut mirror.rules);
         rules.remove(key);
@@ -82,6 +86,6 @@ impl Catalogue {
     }
 }
 
-fn of(rules: &Acls, key: &Key) -> Operations {
+fn of(rules: &Acls, key: &RuleKey) -> Operations {
     rules.get(key).cloned().unwrap_or_default()
 }

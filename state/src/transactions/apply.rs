@@ -17,7 +17,7 @@ use super::command::{Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand}
 use super::coordinator::{Next, Phase, opening};
 use super::refusal::TransactionRefusal;
 use crate::groups::ConsumerOffset;
-use crate::logs::{Append, Candidate, GroupProducers, Judged, Source, judge};
+use crate::logs::{Append, Candidate, GroupProducers, Judged, Source, judge, records_checksum};
 use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
 use crate::machine::error::ApplyError;
 use crate::outcome::{Outcome, Refusal};
@@ -243,7 +243,7 @@ impl DataMachine {
         {
             return Ok(known);
         }
-        let checksum = permit.follows_abort.then(|| records_checksum(&next));
+        let checksum = permit.follows_abort.then(|| records_checksum(&next.batch));
         let outcome = self.append_one(log, next)?;
         self.transactions.change(|state| {
             state.participant.open(transaction).logs.entry(log).or_insert(checksum);
@@ -271,13 +271,6 @@ impl DataMachine {
     }
 }
 
-/// Covers the records and the base of their times, so the same work done again differs. Leaves out the rest of the header,
-/// in which a leader may have set the time.
-fn records_checksum(next: &Candidate) -> u32 {
-    let time = next.batch.header().base_timestamp.cast_unsigned();
-    u32::try_from(xxhash_rust::xxh3::xxh3_64_with_seed(&next.batch.body(), time) >> 32).unwrap_or(0)
-}
-
 impl OpenedLog {
     /// The outcome for a batch of a transaction that must not be appended.
     ///
@@ -298,7 +291,7 @@ impl OpenedLog {
             return Some(known);
         }
         let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));
-        let is_same = first_checksum.is_none_or(|checksum| checksum == records_checksum(next));
+        let is_same = first_checksum.is_none_or(|checksum| checksum == records_checksum(&next.batch));
         if first.is_some_and(|first| first < base_offset || first == base_offset && is_same) {
             return Some(known);
         }

@@ -25,6 +25,7 @@ use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 use tokio::time::Instant;
 
 use crate::error::Result;
+use crate::keys::{CONTROL, MARKER};
 use crate::load::RECREATED;
 use crate::returns::segments;
 
@@ -169,7 +170,11 @@ impl Checked {
                 Err(error) => return Err(error),
             };
             let came_nothing = fetched.is_empty();
-            for record in fetched {
+            for mut record in fetched {
+                // The ledger does not know the marker. A record without one counts as altered.
+                if record.headers.pop_if(|last| last.key == MARKER || last.key == CONTROL).is_none() {
+                    record.key = Some("without a marker".into());
+                }
                 self.records += 1;
                 reading.checker.record(&record);
             }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -58,6 +58,8 @@ pub(crate) enum ProcessSignal {
     /// SIGSTOP: the process stops running, but keeps its connections.
     Pause,
     Continue,
+    /// SIGHUP: the process reads its master keys again.
+    Reload,
 }
 
 /// What differs between the clusters of the tests.
@@ -101,6 +103,7 @@ pub(crate) struct Cluster {
     /// The members that a node knew when it joined. All other nodes know the founders.
     pub(crate) joined_with: BTreeMap<u64, Vec<u64>>,
     server: PathBuf,
+    dir: PathBuf,
     /// A library that the nodes load.
     preload: Option<PathBuf>,
     /// The relays through which native clients reach the nodes, if any.
@@ -122,7 +125,17 @@ impl Cluster {
         // The spare nodes keep their files, but are not in the profile.
         (setup.founders..count).try_for_each(|node| layout.forget_node(node))?;
         let (joined_with, preload, relays, nodes, ended) = Default::default();
-        Ok(Self { layout, setup, joined_with, server: server.to_owned(), preload, relays, nodes, ended })
+        Ok(Self {
+            layout,
+            setup,
+            joined_with,
+            server: server.to_owned(),
+            dir: dir.to_owned(),
+            preload,
+            relays,
+            nodes,
+            ended,
+        })
     }
 
     /// Puts a relay between each node and its native clients. Call it before the nodes start.
@@ -298,6 +311,7 @@ impl Cluster {
             ProcessSignal::Terminate => Signal::TERM,
             ProcessSignal::Pause => Signal::STOP,
             ProcessSignal::Continue => Signal::CONT,
+            ProcessSignal::Reload => Signal::HUP,
         };
         kill_process(pid, signal).map_err(|errno| ChaosError::Signal { node, source: errno.into() })
     }
@@ -342,6 +356,23 @@ impl Cluster {
     pub(crate) fn client(&self) -> Result<Client> {
         let profile = Profile::load(&self.layout.profile())?;
         Ok(Client::new(profile, ClientOptions::default())?)
+    }
+
+    /// Starts `tidelog ARGUMENTS --json`. Dropping the result kills the command.
+    pub(crate) fn spawn(&self, arguments: &[&str]) -> Result<Child> {
+        let path = self.server.with_file_name("tidelog");
+        Command::new(&path)
+            .args(arguments)
+            .arg("--json")
+            .env_clear()
+            .env("TIDELOG_PROFILE", self.layout.profile())
+            .env("TMPDIR", &self.dir)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|source| ChaosError::Start { path, source })
     }
 
     pub(crate) async fn stop_all(&mut self) -> Result<()> {

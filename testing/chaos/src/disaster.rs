@@ -14,6 +14,7 @@
 
 mod backups;
 mod check;
+mod encryption;
 mod kafka;
 mod ledger;
 mod model;
@@ -79,6 +80,8 @@ fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Summary {
     seeds: u64,
+    /// The seeds that have enabled encryption.
+    encrypted: u64,
     seconds: u64,
     /// How often each notable event occurred, in all seeds.
     events: BTreeMap<&'static str, u64>,
@@ -127,13 +130,17 @@ impl Summary {
         let failed: Vec<&u64> = self.failed.keys().collect();
         let result =
             if failed.is_empty() { "no violation".to_owned() } else { format!("failed: {failed:?}") };
-        lines.push(format!("{} seeds in {} s, {result}", self.seeds, self.seconds));
+        lines.push(format!(
+            "{} seeds in {} s, {} of them encrypted, {result}",
+            self.seeds, self.seconds, self.encrypted
+        ));
         lines.join("\n")
     }
 
     /// Adds the result of a seed, and deletes its files if it has passed. Otherwise adds its report to them.
     fn add(&mut self, place: RunFlags, history: History, outcome: Result<()>) -> Result<()> {
         self.seeds += 1;
+        self.encrypted += u64::from(history.features.contains(&Feature::Encryption));
         let (seed, seconds) = (place.seed, history.seconds());
         self.pairs.add(history.features.iter().map(|feature| feature.name()));
         for (event, count) in history.events {

@@ -25,6 +25,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::keys::{CONTROL, MARKER};
+
 /// Channels that exist for the whole run, with their number of partitions.
 pub(crate) const STEADY: [(&str, u32); 2] = [("steady-a", 3), ("steady-b", 2)];
 /// The channel that is deleted and created again.
@@ -56,6 +58,7 @@ struct Shared {
     recreated: Mutex<u64>,
     pauses: Mutex<Pauses>,
     burst: u64,
+    is_encrypted: AtomicBool,
     stopping: watch::Receiver<bool>,
 }
 
@@ -90,6 +93,7 @@ impl Load {
             recreated: Mutex::new(0),
             pauses: Mutex::default(),
             burst,
+            is_encrypted: AtomicBool::new(false),
             stopping,
         });
         let mut tasks = JoinSet::new();
@@ -106,6 +110,15 @@ impl Load {
 
     pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.shared.ledger()
+    }
+
+    /// From now on, each record has the marker that no file may contain.
+    pub(crate) fn expect_encryption(&self) {
+        self.shared.is_encrypted.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.shared.is_encrypted.load(Ordering::Relaxed)
     }
 
     /// How often the recreated channel was created.
@@ -224,7 +237,10 @@ impl Shared {
                 for _ in 0..self.burst {
                     let written = self.ledger().send(writer);
                     let partition = partitions.map(|partitions| rng.u32(..partitions));
-                    let record = NewRecord { partition, ..self.ledger().record(written, generation) };
+                    let marker = if self.is_encrypted.load(Ordering::Relaxed) { MARKER } else { CONTROL };
+                    let headers = vec![(marker.into(), None)];
+                    let record =
+                        NewRecord { partition, headers, ..self.ledger().record(written, generation) };
                     let Ok(delivery) = producer.send(record).await else {
                         self.ledger().refused(written);
                         break 'bursts;

@@ -10,6 +10,7 @@
 //!   file system below them.
 //! - [`load`] writes records, and stores their outcomes in the [ledger](tidelog_tools::ledger).
 //! - [`run`] selects the faults with a seed. [`faults`], `members` and `power` inject them.
+//! - [`keys`] has the master keys of an encrypted run, and searches its files for plain records.
 //! - [`returns`] measures how nodes recover: the time after a kill, and the cost of catching up
 //!   after a long time offline.
 //! - [`check`] reads all replicas, the [checker](tidelog_tools::checker) finds the violations, and
@@ -25,6 +26,7 @@ mod disaster;
 mod disk;
 mod error;
 mod faults;
+mod keys;
 mod load;
 mod members;
 mod network;

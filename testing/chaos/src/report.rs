@@ -50,6 +50,9 @@ pub(crate) struct Report {
     pub(crate) disks_that_lost: u64,
     /// Number of datagrams between nodes that the proxy forwarded, and that it dropped.
     pub(crate) datagrams: (u64, u64),
+    /// In an encrypted run: the commands about keys, and the files that have no marker.
+    pub(crate) key_changes: u64,
+    pub(crate) searched: u64,
     pub(crate) checked: Checked,
     /// Folder with all files of the run, if it failed.
     pub(crate) kept: Option<PathBuf>,
@@ -97,6 +100,11 @@ impl Report {
              compared       {files} segment files\n",
             self.disks_that_lost
         ));
+        if let Self { key_changes: changes @ 1.., searched, .. } = self {
+            text.push_str(&format!(
+                "encrypted      {changes} commands about keys, {searched} files without the marker\n"
+            ));
+        }
         if !self.not_done.is_empty() {
             let kinds: Vec<String> = self.not_done.iter().map(|fault| named(*fault)).collect();
             text.push_str(&format!("not done       {}\n", kinds.join(", ")));

@@ -24,6 +24,7 @@ use crate::cluster::{Cluster, Setup, StartMode, new_authority};
 use crate::disk::Disk;
 use crate::error::{ChaosError, Result};
 use crate::faults::{Fault, FaultSequence};
+use crate::keys::KeyFile;
 use crate::load::Load;
 use crate::network::Proxy;
 use crate::report::Report;
@@ -199,12 +200,14 @@ impl Run<'_> {
     /// Starts a new cluster and its load.
     async fn set(&self, phase: Phase, rng: &mut Rng) -> Result<TestCluster> {
         let dir: &Path = &self.place.dir.join(phase.folder());
-        let setup = Setup {
+        let mut setup = Setup {
             spare: if phase == Phase::Processes { SPARE_NODES } else { 0 },
             is_proxied: true,
             writes_once: true,
             ..Setup::new(NODES, &SETTINGS)
         };
+        let keys = KeyFile::of_seed(self.place.seed, dir)?;
+        setup.flags.extend(keys.iter().map(KeyFile::flag));
         let cluster = Cluster::create(dir, &self.place.server, &new_authority(rng)?, setup)?;
         let nodes: Vec<u64> = (0..NODES).collect();
         let mut disks = BTreeMap::new();
@@ -224,7 +227,17 @@ impl Run<'_> {
         if self.plan.skip_syncs {
             disks.values().for_each(Disk::skip_syncs);
         }
-        Ok(TestCluster { cluster, nodes, proxy, disks, disks_that_lost: 0, client, load, rng: rng.fork() })
+        Ok(TestCluster {
+            cluster,
+            nodes,
+            proxy,
+            disks,
+            disks_that_lost: 0,
+            client,
+            load,
+            keys,
+            rng: rng.fork(),
+        })
     }
 
     async fn play(&mut self, test_cluster: &mut TestCluster, phase: Phase, mut rng: Rng) -> Result<()> {
@@ -238,7 +251,12 @@ impl Run<'_> {
             self.progress.set_message(format!("{}: {fault:?}, {acknowledged} acknowledged", phase.folder()));
             let began = Instant::now();
             test_cluster.load.forget_pauses();
-            test_cluster.inject(fault).await?;
+            if test_cluster.keys.is_some() && (!test_cluster.load.is_encrypted() || rng.bool()) {
+                Box::pin(test_cluster.inject_during_key_change(fault)).await?;
+                self.report.key_changes += 1;
+            } else {
+                test_cluster.inject(fault).await?;
+            }
             let (took, pause) = (began.elapsed(), test_cluster.load.longest_pause());
             self.report.done(fault, took, pause);
             if !self.is_silent {
@@ -275,7 +293,11 @@ impl Run<'_> {
         let kept = self.report.checked.read_back(&test_cluster.client, &ledger).await;
         // Stop the nodes in any case, because the report includes unclean shutdowns.
         test_cluster.cluster.stop_all().await?;
-        self.report.checked.files(&kept?, |node| test_cluster.cluster.layout.data_dir(node))
+        self.report.checked.files(&kept?, |node| test_cluster.cluster.layout.data_dir(node))?;
+        if let Some(keys) = &test_cluster.keys {
+            self.report.searched += keys.search_with_control()?.files;
+        }
+        Ok(())
     }
 }
 

@@ -11,6 +11,7 @@ use crate::cluster::Cluster;
 use crate::disk::Disk;
 use crate::error::Result;
 use crate::faults::{Fault, RECOVERY_TIMEOUT};
+use crate::keys::KeyFile;
 use crate::load::{Load, STEADY};
 use crate::network::Proxy;
 use crate::wait;
@@ -32,6 +33,8 @@ pub(crate) struct TestCluster {
     pub(crate) disks_that_lost: u64,
     pub(crate) client: Client,
     pub(crate) load: Load,
+    /// `None` in a run without encryption.
+    pub(crate) keys: Option<KeyFile>,
     /// Random numbers for the details of faults.
     pub(crate) rng: Rng,
 }
@@ -43,6 +46,34 @@ impl TestCluster {
         let channel = self.client.channel(name).await.ok()?;
         let partition = self.rng.choice(&channel.partitions)?;
         partition.leader.map(NodeId::get)
+    }
+
+    /// Injects a fault while the next command about keys runs: `enable`, and then `rotate` and `retire` in turn.
+    /// Repeats the command afterwards until it succeeds.
+    pub(crate) async fn inject_during_key_change(&mut self, fault: Fault) -> Result<()> {
+        let Some(keys) = &mut self.keys else { return self.inject(fault).await };
+        let retired = keys.previous();
+        let command = match &retired {
+            _ if !self.load.is_encrypted() => "keys enable".to_owned(),
+            None => format!("keys rotate --to {}", keys.add(&self.cluster)?),
+            Some(id) => format!("keys retire {id} --yes"),
+        };
+        let arguments: Vec<&str> = command.split(' ').collect();
+        let mut first = Some(self.cluster.spawn(&arguments)?);
+        tokio::time::sleep(Duration::from_millis(self.rng.u64(..300))).await;
+        self.inject(fault).await?;
+        wait::until(&format!("`tidelog {command}` succeeds"), RECOVERY_TIMEOUT, LOOK_EVERY, async || {
+            let attempt = first.take().map_or_else(|| self.cluster.spawn(&arguments), Ok)?;
+            let output = tokio::time::timeout(RECOVERY_TIMEOUT / 2, attempt.wait_with_output()).await??;
+            let said: Box<dyn std::error::Error> = String::from_utf8_lossy(&output.stderr).into();
+            output.status.success().then_some(()).ok_or(said)
+        })
+        .await?;
+        self.load.expect_encryption();
+        if let Some((keys, _)) = self.keys.as_mut().zip(retired) {
+            keys.destroy_older(&self.cluster)?;
+        }
+        self.progress().await
     }
 
     /// Waits until all nodes are ready and every steady log has acknowledged a new record. Only

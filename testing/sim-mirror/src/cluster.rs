@@ -18,7 +18,7 @@ use tidelog_sim::environment::network::Links;
 use tidelog_sim::environment::processes::{Process, Processes};
 use tidelog_sim::environment::store::Store;
 use tidelog_sim::node::{Report, SimNode};
-use tidelog_sim::settings::{QueueSettings, ScalingSettings, Settings};
+use tidelog_sim::settings::{EncryptionSettings, QueueSettings, ScalingSettings, Settings};
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::{ClusterId, LogId, NodeId, Offset};
@@ -46,11 +46,25 @@ pub struct Shape {
     pub product: Product,
     /// Whether it has an archive.
     pub has_archive: bool,
+    /// When it encrypts its records.
+    pub encrypts: Encrypts,
+}
+
+/// When a cluster encrypts its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encrypts {
+    /// It has no master key.
+    Never,
+    /// After `keys enable`.
+    Later,
+    /// From its first record on.
+    Always,
 }
 
 impl Shape {
     /// One node of tidelog.
-    pub const SINGLE: Self = Self { nodes: 1, product: Product::Tidelog, has_archive: false };
+    pub const SINGLE: Self =
+        Self { nodes: 1, product: Product::Tidelog, has_archive: false, encrypts: Encrypts::Never };
 }
 
 /// A cluster.
@@ -68,8 +82,8 @@ pub struct Cluster {
     pub(crate) journal: Arc<Journal>,
     pub(crate) time: Time,
     tool_process: u64,
-    settings: Settings,
-    store: Arc<Store>,
+    pub(crate) settings: Settings,
+    pub(crate) store: Arc<Store>,
     nodes: Mutex<BTreeMap<u64, SimNode>>,
     behaviour: Mutex<Behaviour>,
 }
@@ -110,6 +124,7 @@ fn settings(shape: Shape, chance: &mut Chance) -> Settings {
         data_groups: chance.between(1, 2),
         queues: QueueSettings::default(),
         scaling: ScalingSettings::default(),
+        encryption: EncryptionSettings::default(),
         archived_beyond: shape.has_archive.then_some(0),
         archive_cache_bytes: 1 << 20,
         little_memory: false,
@@ -134,6 +149,10 @@ impl Cluster {
         time: &Time,
     ) -> Self {
         let (mut settings, id) = (settings(shape, &mut chance), ClusterId(chance.draw().into()));
+        if shape.encrypts != Encrypts::Never {
+            settings.encryption.masters = if name == "old" { 0..2 } else { 2..4 };
+            settings.encryption.from_start = shape.encrypts == Encrypts::Always;
+        }
         let network = &mut settings.network;
         (network.loss_permille, network.late_one_in) = (network.loss_permille.min(10), 2_000);
         (network.answer_loss_permille, network.delay_micros) = (10, network.delay_micros.min(3_000));
@@ -296,11 +315,11 @@ impl Cluster {
 /// The rule that allows the user of mirrors everything on resources of this kind.
 pub(crate) fn rule_of_mirrors(kind: ResourceKind) -> Acl {
     let name = if kind == ResourceKind::Cluster { "" } else { "*" };
-    Acl {
-        principal: Principal::User(source::USER.to_owned()),
-        resource: Resource { kind, name: name.to_owned() },
-        operations: Operation::ALL.into(),
-    }
+    Acl::allow(
+        Principal::User(source::USER.to_owned()),
+        Resource { kind, name: name.to_owned() },
+        Operation::ALL.into(),
+    )
 }
 
 fn owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {

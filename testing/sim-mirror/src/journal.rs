@@ -33,7 +33,7 @@ events! {
     Trim NewTopic MorePartitions Recreation Truncation ExpiredMarker ExpiredTombstone Pause
     EqualCopy CompactedCopy Halted Unproven Recopied Verified VerifiedUnderLoad WrongCopyFound
     PromotionRefused PromotionInterrupted Promoted FailedOver RecordsLost LateCopy RetryRecognized
-    SourceWritten Adopted TailCopied
+    SourceWritten Adopted TailCopied KeysEnabled KeysRotated NothingReadable
 }
 
 /// The events of a run.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidelog_sim::chance::Chance;
+use tidelog_sim::keys::MARKER;
 use tidelog_wire::batch::{AnyBatch, Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Record};
@@ -69,7 +70,7 @@ impl Ledger {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for time in times.clone() {
             let key = ((time - FIRST_MS) / RECORDS_PER_KEY + chance.below(4).cast_signed()).to_string();
-            let value = (!chance.one_in(3)).then(|| format!("{:100}", chance.draw()));
+            let value = (!chance.one_in(3)).then(|| format!("{}{:92}", MARKER.escape_ascii(), chance.draw()));
             let _taken = builder
                 .push(TimestampMs(time), Some(key.as_bytes()), value.as_deref().map(str::as_bytes), &[])
                 .ok()?;

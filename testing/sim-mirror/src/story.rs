@@ -11,6 +11,7 @@
 mod clients;
 mod cutover;
 mod faults;
+mod keys;
 mod oracles;
 
 use std::cell::{Cell, RefCell};
@@ -21,12 +22,12 @@ use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tidelog_sim::chance::Chance;
-use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::{AccessRequest, QueueRequest, Request};
 
 use crate::Place;
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::{Cluster, Encrypts, Shape};
 use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::source::{Product, READER};
@@ -42,6 +43,14 @@ const BILLING: &str = "billing";
 const JOBS: &str = "jobs";
 /// A `delete.retention.ms` that an outage exceeds.
 const SHORT_DEADLINE_MS: u64 = 5_000;
+/// When the old and the new cluster encrypt, in every other seed.
+const ENCRYPTION: [(Encrypts, Encrypts); 5] = [
+    (Encrypts::Never, Encrypts::Always),
+    (Encrypts::Never, Encrypts::Later),
+    (Encrypts::Always, Encrypts::Always),
+    (Encrypts::Always, Encrypts::Never),
+    (Encrypts::Later, Encrypts::Later),
+];
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
@@ -63,14 +72,17 @@ impl Settings {
         let mut chance = Chance::new(seed).fork(611);
         let products = [Product::Tidelog, Product::Tidelog, Product::Kafka, Product::OldKafka];
         let product = chance.pick(&products).unwrap_or(Product::Tidelog);
-        let mut shape = |product, three_one_in| Shape {
+        let encryption = Chance::new(seed).fork(613).pick(&ENCRYPTION).filter(|_| seed % 2 == 1);
+        let (of_old, of_new) = encryption.unwrap_or((Encrypts::Never, Encrypts::Never));
+        let mut shape = |product, three_one_in, encrypts| Shape {
             nodes: if chance.one_in(three_one_in) { 3 } else { 1 },
             product,
             has_archive: chance.one_in(8),
+            encrypts,
         };
         Self {
-            old: shape(product, 4),
-            new: shape(Product::Tidelog, 2),
+            old: shape(product, 4, of_old),
+            new: shape(Product::Tidelog, 2, of_new),
             has_short_deadline: chance.one_in(3),
             has_retention: chance.one_in(3),
             has_queue: product == Product::Tidelog && chance.one_in(2),
@@ -122,13 +134,11 @@ pub(crate) struct Story<'a> {
     changes: Activity,
 }
 
-/// The rule that the mirror must copy.
-fn rule_of_reader() -> Acl {
-    Acl {
-        principal: Principal::User(READER.to_owned()),
-        resource: Resource { kind: ResourceKind::Channel, name: PLAIN.to_owned() },
-        operations: [Operation::Read].into(),
-    }
+/// The rules that the mirror must copy.
+fn rules_of_reader() -> [Acl; 2] {
+    let resource = Resource { kind: ResourceKind::Channel, name: PLAIN.to_owned() };
+    let allowance = Acl::allow(Principal::User(READER.to_owned()), resource, [Operation::Read].into());
+    [Acl { effect: Effect::Deny, from: "192.0.2.7".parse().ok(), ..allowance.clone() }, allowance]
 }
 
 fn start(activities: &[&Activity]) {
@@ -177,6 +187,7 @@ impl<'a> Story<'a> {
             self.repeat(&self.faults, self.settings.fault_ms, async || self.strike().await).boxed_local(),
             self.repeat(&self.changes, 7_000, async || self.disturb_mirror().await).boxed_local(),
             self.repeat(&self.changes, 4_000, async || self.change_topics().await).boxed_local(),
+            self.change_keys().boxed_local(),
         ]);
         select(self.tell().boxed_local(), beside.count().boxed_local()).await;
     }
@@ -194,6 +205,7 @@ impl<'a> Story<'a> {
         self.home().behaviour().is_unreliable = true;
         self.time.pass(self.settings.storm_ms).await;
         self.stop(&[&self.changes]).await;
+        self.check_secrecy();
         if !self.settings.fails_over || self.one_in(2) {
             self.calm_down().await;
             self.converge().await;
@@ -211,6 +223,7 @@ impl<'a> Story<'a> {
             (true, Product::Tidelog) => Box::pin(self.return_to_tidelog(&promotions)).await,
             (true, Product::Kafka | Product::OldKafka) => Box::pin(self.return_to_kafka(&promotions)).await,
         }
+        self.check_secrecy();
     }
 
     async fn create_topics(&self) {
@@ -235,7 +248,9 @@ impl<'a> Story<'a> {
         if self.one_in(3) {
             self.create_extra().await;
         }
-        old.done(Request::Access(AccessRequest::Allow(rule_of_reader()))).await;
+        for rule in rules_of_reader() {
+            old.done(Request::Access(AccessRequest::Allow(rule))).await;
+        }
         if self.settings.has_queue {
             let (group, channel) = (JOBS.to_owned(), PLAIN.to_owned());
             old.done(Request::Queues(QueueRequest::Subscribe {

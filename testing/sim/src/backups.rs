@@ -49,6 +49,8 @@ pub(crate) struct Backups {
 struct Running {
     name: String,
     began: Micros,
+    /// The number of the master keys so far.
+    masters: u8,
     result: oneshot::Receiver<Result<Taken, OperationError>>,
 }
 
@@ -57,6 +59,7 @@ struct Complete {
     name: String,
     cluster: ArchiveId,
     period: Period,
+    masters: u8,
 }
 
 impl Backups {
@@ -75,7 +78,12 @@ impl Backups {
         self.running.as_ref().map(|running| format!("{} has not ended", running.name))
     }
 
-    fn begin(&mut self, now: Micros) {
+    /// When the oldest backup began that is complete, or may become so.
+    pub(crate) fn first_began(&self) -> Option<Micros> {
+        self.complete.first().map(|first| first.period.began).or_else(|| Some(self.running.as_ref()?.began))
+    }
+
+    fn begin(&mut self, now: Micros, masters: u8) {
         let (name, reads_back, seed) =
             (format!("backup-{}", now.0), !self.chance.one_in(4), self.chance.draw());
         let options = Options {
@@ -88,7 +96,7 @@ impl Backups {
         };
         let (client, executor): (_, &dyn Executor) = (self.tool.client(), &self.tool.process);
         let result = executor.start(async move { backup::take(&client, options, &()).await });
-        self.running = Some(Running { name, began: now, result });
+        self.running = Some(Running { name, began: now, masters, result });
     }
 }
 
@@ -96,21 +104,26 @@ impl World {
     /// Notes the end of the running backup, or begins the next one.
     pub(crate) fn tend_backups(&mut self) {
         let (Some(backups), now) = (&mut self.backups, self.schedule.now()) else { return };
-        if let Some(Running { name, began, result }) = &mut backups.running {
+        if let Some(Running { name, began, masters, result }) = &mut backups.running {
             let Ok(result) = result.try_recv() else {
                 return self.schedule.after(LOOK_MICROS, Event::Backup);
             };
             self.trace.words(now, "backup", &format!("{name}: {result:?}"));
             self.coverage.note(if result.is_ok() { Seen::BackupTaken } else { Seen::BackupFailed });
             let (name, period) = (name.clone(), Period { began: *began, ended: now });
-            backups.complete.extend(result.map(|Taken { cluster, .. }| Complete { name, cluster, period }));
+            backups.complete.extend(result.map(|Taken { cluster, .. }| Complete {
+                name,
+                cluster,
+                period,
+                masters: *masters,
+            }));
             backups.running = None;
         }
         if self.calm || backups.complete.len() >= self.settings.backups.count {
             return;
         }
         if std::mem::take(&mut backups.has_paused) {
-            backups.begin(now);
+            backups.begin(now, self.settings.encryption.masters.end);
             return self.schedule.after(LOOK_MICROS, Event::Backup);
         }
         backups.has_paused = true;
@@ -120,7 +133,7 @@ impl World {
     /// Restores each complete backup, and checks it.
     pub(crate) fn restore_backups(&mut self) -> Result<(), Violation> {
         let complete = self.backups.as_ref().map(|backups| backups.complete.clone()).unwrap_or_default();
-        for Complete { name, cluster, period } in complete {
+        for Complete { name, cluster, period, masters } in complete {
             let named =
                 |Violation { property, seen }| Violation::of(property, format!("{name}, {period:?}: {seen}"));
             let archive = Archive::new(Arc::<Store>::clone(&self.store), cluster);
@@ -129,6 +142,8 @@ impl World {
             let ends: Vec<_> = restored.logs.iter().map(|(id, log)| (id, &log.offsets)).collect();
             self.trace.words(self.schedule.now(), "restored", &format!("{name}: {ends:?}"));
             self.oracles.check_restored(period, &restored, &mut self.coverage).map_err(named)?;
+            let is_older = (1..=self.settings.encryption.masters.start).contains(&masters);
+            self.coverage.add(Seen::RestoredAfterRetire, u64::from(is_older));
         }
         Ok(())
     }

@@ -41,7 +41,8 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | HaltForCoveredDamage | GiveUpWithoutMajority | FoundWithoutSilentHosts | ReplaceNeededDirectory
         | RunRetiredReplicas | IgnoreProducerOwner | EvictActiveProducer | ReferBeforeSync
         | WriteAheadOfAnything | CheckpointOfBuffer | StartChildEarly
-        | SplitWithoutProducers | RestoreWithoutKeys => Search(None),
+        | SplitWithoutProducers | RestoreWithoutKeys | PlainAfterEnable | KeyUsedBeforeSync | RotationDropsKey
+        | CompactionKeepsSalt | CompactionWritesPlain | SegmentBeforeKey => Search(None),
         StopForOneGroup | EndAfterRefusedRead
         | EndAfterRefusedWrite => Search(Some(Focus::RefusedOperations)),
         WaitForLostGroup => Search(Some(Focus::OnlyReplicas)),
@@ -80,6 +81,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         DeleteUnusedJobs => Test("testing/sim/tests/nodes/queues.rs"),
         ForgetFetch | KeepCancelledFetch => Test("testing/sim/tests/nodes/staging.rs"),
         SnapshotSkipsSplit | BlankVoterAbstains => Test("testing/sim/tests/nodes/missed_splits.rs"),
+        RetryHashesCiphertext => Test("testing/sim/tests/nodes/encrypted_records.rs"),
         FinishOnlyInParent => Test("testing/sim/tests/nodes/splits.rs"),
         RepairOverReferences => Test("testing/sim/tests/nodes/write_once.rs"),
         RepairByIndexAlone | OpenLogsBeforeRepair => Test("testing/sim/tests/nodes/entry_repair.rs"),

@@ -97,12 +97,14 @@ impl World {
         let waiting = waiting.or(unfinished);
         let record = if waiting.is_none() { self.unfinished_record() } else { None };
         let waiting = waiting.or_else(|| record.as_ref().map(|record| record.seen.clone()));
+        let waiting = waiting.or_else(|| self.keys.as_ref()?.waiting());
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
         let waiting =
             waiting.or_else(|| self.node_with_wrong_time()).or_else(|| self.backups.as_ref()?.waiting());
         let waiting = waiting.or_else(|| self.wrong_replica_count()).or_else(|| self.drained_leader());
         let damaged = self.damaged_log()?;
-        let waiting = waiting.or(damaged).or_else(|| self.unwritten_checkpoint());
+        let waiting =
+            waiting.or(damaged).or_else(|| self.unwritten_checkpoint()).or_else(|| self.missing_key_file());
         // The cluster may still have to move voters into other zones.
         let crowded = if waiting.is_none() { self.check_spread().err() } else { None };
         let waiting = waiting.or_else(|| crowded.as_ref().map(ToString::to_string));
@@ -406,12 +408,13 @@ impl World {
                             format!("node {node}, log {log}: {error}"),
                         )
                     })?;
-                    let next = self.oracles.read(node, log, at, &read.batches)?;
+                    let batches = self.oracles.encryption.decrypt_all(log, &read.batches)?;
+                    let next = self.oracles.read(node, log, at, &batches)?;
                     if next <= at {
                         offset_density::nothing(node, log, at, end)?;
                     }
                     at = next;
-                    all.extend(read.batches);
+                    all.extend(batches);
                 }
                 let oracles = &self.oracles;
                 if oracles.compaction.may_lack(log) > start {
@@ -439,7 +442,8 @@ impl World {
                 let seen = format!("node {node}, log {log}: no record {at} in the archive, {read:?}");
                 return Err(Violation::of("removed records are in the archive", seen));
             };
-            let next = self.oracles.read(node, log, at, &read.batches)?;
+            let batches = self.oracles.encryption.decrypt_all(log, &read.batches)?;
+            let next = self.oracles.read(node, log, at, &batches)?;
             if next <= at {
                 offset_density::nothing(node, log, at, local)?;
             }

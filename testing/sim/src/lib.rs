@@ -17,6 +17,7 @@ pub mod environment;
 mod evidence;
 mod faults;
 mod finish;
+pub mod keys;
 pub mod node;
 mod oracle;
 mod pairs;

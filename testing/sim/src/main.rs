@@ -37,6 +37,9 @@ struct Arguments {
     /// Simulate only the seeds of the range in which a share group has a filter.
     #[arg(long, conflicts_with_all = ["seed", "defects"])]
     filters: bool,
+    /// Simulate only the seeds of the range that encrypt.
+    #[arg(long, conflicts_with_all = ["seed", "defects"])]
+    encrypted: bool,
     /// Print all events of the seed.
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -113,6 +116,7 @@ fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
         has_focus(seed, arguments.focus)
             && (!arguments.splits || Settings::of(seed).scaling.has_splits())
             && (!arguments.filters || Settings::of(seed).queues.has_filters())
+            && (!arguments.encrypted || Settings::of(seed).encryption.is_used())
     };
     let summary = play_chosen(&arguments.seeds, &chosen, arguments.defect, arguments.threads);
     let seconds = now().duration_since(began).as_secs_f64();
@@ -144,9 +148,13 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
         writeln!(out, "{name:32} {count}")?;
     }
     write!(out, "{}", summary.pairs)?;
-    let Summary { first, last, played, events, crashes, .. } = summary;
+    let Summary { first, last, played, encrypted, events, crashes, .. } = summary;
     let rate = summary.rate(seconds);
-    writeln!(out, "seeds {first}..{last}: {played} simulated in {seconds:.1} s, {rate:.1} seeds per second")?;
+    write!(
+        out,
+        "seeds {first}..{last}: {played} simulated in {seconds:.1} s, {encrypted} of them encrypted, "
+    )?;
+    writeln!(out, "{rate:.1} seeds per second")?;
     writeln!(out, "{events} events, {crashes} crashes, traces {:016x}", summary.trace_hash)?;
     writeln!(out, "violations: {}", summary.violations.len())?;
     for (seed, violation) in &summary.violations {

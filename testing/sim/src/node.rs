@@ -20,11 +20,13 @@ use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Principal, Random};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
 use tidelog_consensus::raft_log::{EngineLogOptions, RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
 use tidelog_engine::directory::Options;
+use tidelog_engine::encryption::{Entropy, KeyError, MasterKeys};
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::segment::file_name;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_node::Node;
+use tidelog_node::keys::Encryption;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
     Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning,
@@ -36,6 +38,7 @@ use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{
     ClusterId, GroupId, Incarnation, LogId, NodeId, Offset, RaftIndex, ReplicaId, TimestampMs,
 };
+use tidelog_wire::keys::KeyId;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::chance::Chance;
@@ -44,6 +47,8 @@ use crate::environment::network::{Link, Links};
 use crate::environment::observer::{Demands, Steps};
 use crate::environment::processes::{Process, Processes};
 use crate::environment::store::Store;
+use crate::keys::master_keys;
+use crate::schedule::Micros;
 use crate::settings::Settings;
 
 /// Data directory of each node.
@@ -80,7 +85,24 @@ pub(crate) const LIMITS: Limits = Limits {
 
 /// The random numbers of one process.
 #[derive(Debug)]
-struct Seeded(Mutex<Chance>);
+pub struct Seeded(Mutex<Chance>);
+
+impl Seeded {
+    /// Takes its numbers from `chance`.
+    #[must_use]
+    pub const fn new(chance: Chance) -> Self {
+        Self(Mutex::new(chance))
+    }
+}
+
+impl Entropy for Seeded {
+    fn fill(&self, bytes: &mut [u8]) -> Result<(), KeyError> {
+        let mut chance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let drawn = std::iter::repeat_with(|| chance.draw()).flat_map(u64::to_le_bytes);
+        bytes.iter_mut().zip(drawn).for_each(|(byte, drawn)| *byte = drawn);
+        Ok(())
+    }
+}
 
 impl Random for Seeded {
     fn number(&self) -> std::io::Result<u128> {
@@ -149,7 +171,7 @@ pub enum Report {
 /// [`Processes::run`] for other crates. They would otherwise compile this loop again, without optimization.
 #[must_use]
 #[inline(never)]
-pub fn run_nodes(processes: &Processes<Report>, until: crate::schedule::Micros) -> Vec<(u64, Report)> {
+pub fn run_nodes(processes: &Processes<Report>, until: Micros) -> Vec<(u64, Report)> {
     processes.run(until)
 }
 
@@ -172,6 +194,8 @@ pub struct SimNode {
     pub running: Option<Running>,
     /// How the next process treats the data directory.
     pub start: Start,
+    /// Its master keys. `None`: those of the settings.
+    pub master_keys: Option<MasterKeys>,
     /// Milliseconds by which the clock of the node is ahead of the virtual time.
     pub ahead_ms: Arc<AtomicI64>,
     /// Virtual time between two ticks. It would be 25 ms if the node measured time exactly.
@@ -220,6 +244,10 @@ pub struct Running {
     pub fetches: BTreeMap<GroupId, NodeId>,
     /// The damaged ranges that the node knew when the simulation looked last.
     pub damage: BTreeMap<LogId, Vec<Range<Offset>>>,
+    /// The keys with which it has encrypted.
+    pub used_keys: BTreeSet<KeyId>,
+    /// Whether the simulation has damaged key files since its start.
+    pub has_lost_key_files: bool,
 }
 
 /// The nodes archive everything quickly, and have drills.
@@ -249,6 +277,7 @@ impl SimNode {
             sessions: 0,
             running: None,
             start,
+            master_keys: None,
             ahead_ms: Arc::default(),
             tick_micros: 25_000,
             forgot: BTreeSet::new(),
@@ -279,12 +308,16 @@ impl SimNode {
         let metrics = Arc::<NodeMetrics>::default();
         let config = NodeConfig {
             archive: settings.archived_beyond.map(|_| archive(store, settings)),
+            storage: match settings.encryption.is_used() {
+                true => store.scanner.watch(&format!("node {}", self.id), &self.disk),
+                false => self.disk.storage(),
+            },
             ..self.config(settings, links, &process, &metrics)
         };
         let effects = Effects {
             executor: Arc::clone(&config.executor),
             clock: Arc::clone(&config.clock),
-            random: Arc::new(Seeded(Mutex::new(Chance::new(settings.seed).fork(process.number)))),
+            random: Arc::new(Seeded::new(Chance::new(settings.seed).fork(process.number))),
             processors: 1,
         };
         let admins = BTreeSet::from([Principal::User(METERED.to_owned())]);
@@ -317,7 +350,39 @@ impl SimNode {
             hibernated: BTreeSet::new(),
             fetches: BTreeMap::new(),
             damage: BTreeMap::new(),
+            used_keys: BTreeSet::new(),
+            has_lost_key_files: false,
         });
+    }
+
+    /// The master keys that its next start or reload gets.
+    #[must_use]
+    pub fn given_keys(&self, settings: &Settings) -> MasterKeys {
+        self.master_keys.clone().unwrap_or_else(|| master_keys(settings.encryption.masters.clone()))
+    }
+
+    /// Starts a copy of the machine with these master keys, apart from the cluster. Returns its error.
+    ///
+    /// # Errors
+    /// It has started, has failed for another reason than its keys, or has changed its disk.
+    pub fn refused_start(&self, settings: &Settings, keys: MasterKeys) -> Result<StartError, String> {
+        let (mut chance, disk) = (Chance::new(settings.seed), copy_of(&self.disk, false));
+        let (processes, links) =
+            (Processes::new(chance.fork(1), 100), Links::new(chance.fork(2), settings.network));
+        let mut copy = Self {
+            cluster: self.cluster,
+            master_keys: Some(keys),
+            ..Self::new(self.id, disk.clone(), Start::Resume)
+        };
+        let before = disk.changes();
+        copy.start(settings, &processes, &links, &Arc::new(Store::new(chance)));
+        let (report, changes) = (processes.run(Micros(10_000_000)).pop(), disk.changes() - before);
+        links.leave(self.id);
+        drop(copy.running.map(|running| processes.kill(running.process.number)));
+        match report {
+            Some((_, Report::NotStarted(error @ StartError::MasterKey(_)))) if changes == 0 => Ok(error),
+            report => Err(format!("{changes} changes of the disk, and then {report:?}")),
+        }
     }
 
     fn config(
@@ -363,6 +428,12 @@ impl SimNode {
             observer: if self.is_observed { Some(Arc::new(Steps::of(process.clone()))) } else { None },
             metrics: Arc::clone(metrics),
             archive: None,
+            encryption: Encryption {
+                master_keys: self.given_keys(settings),
+                // The nodes of a restore have the same seed and process numbers, but other sessions.
+                entropy: Arc::new(Seeded::new(Chance::new(settings.seed).fork(process.number).fork(session))),
+                required: settings.encryption.from_start,
+            },
             fatal: Fatal::new(move |message| dying.report(Report::Fatal(message.to_owned()))),
         }
     }
@@ -432,11 +503,7 @@ impl SimNode {
     /// The raft log as the disk has it now. `None` if it does not exist or cannot be read.
     #[must_use]
     pub fn raft_log(&self) -> Option<Resolved> {
-        let disk = self.disk.fork();
-        // The copy has no faults. It also must not stop during the operations of a checker, if the
-        // machine is to stop soon or has stopped.
-        disk.crash(Crash::ProcessOnly);
-        disk.set_free_bytes(FREE_BYTES);
+        let disk = copy_of(&self.disk, false);
         let stored =
             SimLog::open(disk.storage(), &Path::new(DATA).join("raft"), SimLogOptions::default()).ok()?;
         Some(Resolved::new(Arc::new(stored), disk.storage(), Path::new(DATA)))
@@ -476,12 +543,18 @@ impl SimNode {
 
     /// Opens a copy of the data directory.
     fn open_copy(&self, after_power_cut: bool) -> Option<Arc<Engine>> {
-        let disk = self.disk.fork();
-        disk.crash(if after_power_cut { Crash::LoseUnsynced } else { Crash::ProcessOnly });
-        disk.set_free_bytes(FREE_BYTES);
+        let disk = copy_of(&self.disk, after_power_cut);
         let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TimestampMs(0)) };
         Engine::open(disk.storage(), Path::new(DATA), options).ok()
     }
+}
+
+/// A copy of a disk for a checker. It has no faults, and does not stop if the machine is to stop soon or has stopped.
+pub(crate) fn copy_of(disk: &SimDisk, after_power_cut: bool) -> SimDisk {
+    let disk = disk.fork();
+    disk.crash(if after_power_cut { Crash::LoseUnsynced } else { Crash::ProcessOnly });
+    disk.set_free_bytes(FREE_BYTES);
+    disk
 }
 
 /// Fewer keys than a compacted channel has, so that compaction needs several runs.

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use tidelog_engine::defects::{self, Defect};
 use tidelog_pairs::Pairs;
 
-use crate::coverage::Coverage;
+use crate::coverage::{Coverage, Seen};
 use crate::oracle::Violation;
 use crate::pairs;
 use crate::settings::{Focus, Settings};
@@ -74,6 +74,8 @@ pub struct Summary {
     pub last: u64,
     /// Number of simulated seeds.
     pub played: u64,
+    /// Number of those that have stored encrypted records.
+    pub encrypted: u64,
     /// Number of node crashes.
     pub crashes: u64,
     /// Number of simulated events.
@@ -92,6 +94,7 @@ impl Summary {
     fn add(&mut self, report: &SeedReport) {
         let counts = &report.counts;
         self.played = self.played.saturating_add(1);
+        self.encrypted += u64::from(counts.coverage.of(Seen::Encrypted) > 0);
         self.crashes = self.crashes.saturating_add(counts.crashes);
         self.events = self.events.saturating_add(counts.events);
         self.coverage.merge(&counts.coverage);
@@ -118,6 +121,7 @@ impl Summary {
             "first": self.first,
             "last": self.last,
             "played": self.played,
+            "encrypted": self.encrypted,
             "seconds": seconds,
             "seeds_per_second": self.rate(seconds),
             "crashes": self.crashes,

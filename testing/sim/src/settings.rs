@@ -13,11 +13,13 @@ use crate::coverage::Seen;
 use crate::faults::operator::NODES_MAX;
 
 mod channels;
+mod encryption;
 mod focus;
 mod queues;
 mod scaling;
 
 pub use channels::Kept;
+pub use encryption::EncryptionSettings;
 pub use focus::Focus;
 #[cfg(test)]
 pub(crate) use queues::Backoff;
@@ -103,6 +105,8 @@ pub struct Settings {
     pub backups: BackupSettings,
     /// Splits and moves.
     pub scaling: ScalingSettings,
+    /// Encryption at rest.
+    pub encryption: EncryptionSettings,
     /// Whether a user reads whose permission comes and goes.
     pub has_guest: bool,
     /// The quota of all producers together, on each node. `None` in most runs.
@@ -370,6 +374,7 @@ impl Settings {
             queues: QueueSettings::default(),
             backups: BackupSettings::default(),
             scaling: ScalingSettings::default(),
+            encryption: EncryptionSettings::default(),
             has_guest: chance.one_in(4),
             quota_bytes_per_second: Chance::new(seed).fork(170).sometimes(5, 4_000..=30_000),
             // Longer than the broker's own limit, or much shorter.
@@ -394,11 +399,9 @@ impl Settings {
             free_bytes_min: 0,
             purge_bytes: 1 << 20,
             disk_micros: chance.between(50, 3_000),
-            checkpoint_bytes: if chance.one_in(3) {
-                chance.between(10_000, 50_000)
-            } else {
-                chance.between(500, 8_000)
-            },
+            checkpoint_bytes: chance
+                .sometimes(3, 10_000..=50_000)
+                .unwrap_or_else(|| chance.between(500, 8_000)),
             checkpoint_micros: chance.between(300_000, 4_000_000),
             fault_micros: chance.between(200_000, 2_500_000),
             faults,
@@ -439,6 +442,7 @@ impl Settings {
             .with_founding()
             .with_volumes(Chance::new(seed).fork(43))
             .with_scaling(Chance::new(seed).fork(590))
+            .with_encryption(Chance::new(seed).fork(620))
     }
 
     /// In a third of the runs, a client appends with idempotency keys.
@@ -535,6 +539,7 @@ mod tests {
                 ("consumer groups", settings.members > 0),
                 ("defaults", !settings.kept.by_prefix.is_empty()),
                 ("delays", settings.queues.has_delays),
+                ("encryption", settings.encryption.rotations > 0),
                 ("filters", settings.queues.has_filters()),
                 ("founding", settings.founds_by_rule),
                 ("little memory", settings.little_memory),

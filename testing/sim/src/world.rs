@@ -30,10 +30,12 @@ use crate::evidence::Served;
 use crate::faults::clocks::Clocks;
 use crate::faults::copies::OldDisk;
 use crate::faults::focus::Focused;
+use crate::faults::keys::KeyOperator;
 use crate::faults::operator::{Loss, Survey};
 use crate::faults::scaling::Scaling;
 use crate::faults::volumes::Volumes;
 use crate::faults::{FaultEnd, clock_error};
+use crate::keys::{CONTROL, MARKER};
 use crate::node::{Report, Running, SimNode};
 use crate::oracle::{Oracles, Violation};
 use crate::schedule::{Micros, Schedule};
@@ -74,6 +76,8 @@ pub(crate) enum Event {
     DisturbFounding,
     /// Begins a backup, or looks whether the running one has ended.
     Backup,
+    /// The same for a command about keys.
+    Keys,
     FaultEnd(FaultEnd),
     Restart {
         node: NodeId,
@@ -153,6 +157,8 @@ pub(crate) struct World {
     pub(crate) scaling: Scaling,
     /// `None` in a run without backups.
     pub(crate) backups: Option<Backups>,
+    /// `None` in a run without encryption.
+    pub(crate) keys: Option<KeyOperator>,
 }
 
 impl World {
@@ -168,6 +174,7 @@ impl World {
         let mut world = Self {
             schedule: Schedule::default(),
             backups: Backups::of(&settings, &processes),
+            keys: KeyOperator::of(&settings, &processes),
             processes,
             links,
             store,
@@ -229,6 +236,8 @@ impl World {
         self.oracles.compaction.keeping(self.settings.tombstones_ms);
         self.oracles.log_start.minority = self.clocks.minority(self.settings.nodes);
         self.oracles.queues.begin(&self.settings.queues.groups);
+        let marker = if self.settings.encryption.from_start { MARKER } else { CONTROL };
+        self.oracles.encryption.marker = self.keys.as_ref().map(|_| marker);
     }
 
     fn schedule_first_events(&mut self) {
@@ -259,6 +268,10 @@ impl World {
         }
         if self.backups.is_some() {
             self.schedule.after(1_000_000, Event::Backup);
+        }
+        if self.keys.is_some() {
+            let delay = 500_000 + self.chance.below(self.settings.encryption.pause_micros);
+            self.schedule.after(delay, Event::Keys);
         }
         self.schedule.after(self.settings.storm_micros, Event::StormEnds);
     }
@@ -297,7 +310,9 @@ impl World {
                 self.happen(event)?;
             }
             self.crash_stopped();
+            self.store.scanner.check()?;
         }
+        self.check_markers()?;
         self.restore_backups()
     }
 
@@ -356,8 +371,13 @@ impl World {
                 self.tend_backups();
                 Ok(())
             }
+            Event::Keys => {
+                self.tend_keys();
+                Ok(())
+            }
             Event::FaultEnd(end) => self.fault_ends(end),
             Event::Restart { node } => {
+                self.trouble_start(node)?;
                 self.restart(node);
                 Ok(())
             }
@@ -425,6 +445,8 @@ impl World {
             running.handle = Some(handle);
         }
         self.backups.iter().for_each(|backups| backups.tool.add(state));
+        self.keys.iter().for_each(|keys| keys.tool.add(state));
+        self.reload_master_keys(node);
         self.check_absent(node)
     }
 
@@ -438,6 +460,10 @@ impl World {
             }
             // A server is started again.
             None if self.nodes.get(&node).is_some_and(|state| state.may_fail_to_start || state.is_full) => {
+                self.crash(node, Crash::ProcessOnly);
+                Ok(())
+            }
+            None if self.give_old_keys(node, error) => {
                 self.crash(node, Crash::ProcessOnly);
                 Ok(())
             }
@@ -572,6 +598,7 @@ impl World {
             self.kill(node, Crash::ProcessOnly);
         }
         self.backups.iter().for_each(|backups| drop(self.processes.kill(backups.tool.process.number)));
+        self.keys.iter().for_each(|keys| drop(self.processes.kill(keys.tool.process.number)));
         self.trace
     }
 }

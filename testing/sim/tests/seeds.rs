@@ -20,6 +20,7 @@ fn the_same_seed_gives_the_same_trace() {
 fn runs_are_not_empty_and_their_summary_counts_what_has_happened() {
     let summary = play_all(&(1..=16), None, None, 2);
     assert_eq!((summary.played, summary.violations.first_key_value()), (16, None));
+    assert_eq!(summary.encrypted, 8);
     let (acknowledged, crashes) = (summary.coverage.of(Seen::Acknowledged), summary.crashes);
     assert!(acknowledged > 500 && crashes > 20, "{acknowledged} acknowledged, {crashes} crashes");
     assert!(!summary.pairs.never().contains(&("cursors", "network.message_lost")));

@@ -40,7 +40,7 @@ def pytest_collection_modifyitems(config, items):
         return item.callspec.params["client"].name if "client" in item.fixturenames else ""
 
     if config.getoption("--quick"):
-        items[:] = [item for item in items if item.get_closest_marker("quick") and client_of(item) in QUICK]
+        items[:] = [item for item in items if item.get_closest_marker("quick") and client_of(item) in [*QUICK, ""]]
     # A process gets neighbours, so the long runs of one test must be apart.
     items.sort(key=client_of)
 

@@ -47,10 +47,9 @@ def test_confluent_admin_users_and_rules(cluster, authority, admin):
 
     rule = types.AclBinding("TOPIC", "ord", "PREFIXED", "User:shop", "*", "WRITE", "ALLOW")
     only(admin.create_acls([rule]))
-    for host, permission in [("*", "DENY"), ("10.0.0.1", "ALLOW")]:
-        refused = types.AclBinding("TOPIC", "orders", "LITERAL", "User:shop", host, "READ", permission)
-        with pytest.raises(KafkaException, match="E2230"):
-            only(admin.create_acls([refused]))
+    refused = types.AclBinding("TOPIC", "orders", "LITERAL", "User:shop", "localhost", "READ", "DENY")
+    with pytest.raises(KafkaException, match="E2230"):
+        only(admin.create_acls([refused]))
     covering = types.AclBindingFilter("TOPIC", "orders", "MATCH", "User:shop", None, "ANY", "ANY")
     assert admin.describe_acls(covering).result() == [rule]
     assert "channel:ord*" in cluster.run("acl", "list")

@@ -53,6 +53,15 @@ def test_users_permissions_and_quotas(cluster, page, new_tab):
     page.inspect("withdraw")
     page.press("Withdraw the permission", "The permission is withdrawn.")
     assert re.search(r"user:alice +read +channel:orders-\*", cluster.run("acl", "list"))
+    page.link("Add a denial")
+    page.enter({"Principal": "user:alice", "Resource": "channel:orders-*", "From": "10.0.0.0/8"})
+    page.get_by_label("read", exact=True).check()
+    page.press("Add the denial", "The denial is added.")
+    page.inspect("denial")
+    assert [rule["from"] for rule in cluster.json("acl", "list")["denials"]] == ["10.0.0.0/8"]
+    page.link(re.compile("^Lift.*alice"))
+    page.press("Lift the denial", "The denial is lifted.")
+    assert cluster.json("acl", "list")["denials"] == []
 
     page.link("Quotas")
     page.link("Add a quota")

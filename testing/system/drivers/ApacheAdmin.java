@@ -12,6 +12,7 @@ import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.Config;
+import org.apache.kafka.clients.admin.DescribeClusterOptions;
 import org.apache.kafka.clients.admin.DescribeTopicsOptions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.PartitionReassignment;
@@ -126,12 +127,15 @@ public final class ApacheAdmin {
             for (PatternType type : List.of(PatternType.LITERAL, PatternType.PREFIXED)) {
                 added.add(binding(name, type, AclOperation.READ, AclPermissionType.ALLOW));
                 added.add(binding(name, type, AclOperation.DESCRIBE_CONFIGS, AclPermissionType.ALLOW));
+                added.add(binding(name, type, AclOperation.READ, AclPermissionType.DENY));
             }
         }
         admin.createAcls(added).all().get();
         all.addAll(added);
-        var deny = binding("orders", PatternType.LITERAL, AclOperation.WRITE, AclPermissionType.DENY);
-        fails(admin.createAcls(List.of(deny)).all(), "InvalidRequestException: E2230");
+        var topics = admin.describeTopics(List.of("orders"), new DescribeTopicsOptions().includeAuthorizedOperations(true));
+        same(topics.allTopicNames().get().get("orders").authorizedOperations().size(), 8);
+        var cluster = admin.describeCluster(new DescribeClusterOptions().includeAuthorizedOperations(true));
+        same(cluster.authorizedOperations().get().size(), 5);
         for (PatternType type : List.of(PatternType.ANY, PatternType.MATCH, PatternType.LITERAL, PatternType.PREFIXED)) {
             for (String name : new String[] {null, "*", "orders", "other", "kafka-cluster"}) {
                 for (AclOperation operation : List.of(AclOperation.ANY, AclOperation.ALL, AclOperation.READ)) {

@@ -62,7 +62,11 @@ public final class ApacheClient {
     private ApacheClient(String[] arguments) throws IOException {
         connection.put("bootstrap.servers", arguments[0]);
         if (arguments.length > 1) {
-            connection.putAll(login(JSON.readTree(new File(arguments[1]))));
+            JsonNode login = JSON.readTree(new File(arguments[1]));
+            connection.putAll(login(login));
+            if (login.has("token_url")) {
+                connection.putAll(tokens(login));
+            }
         }
         admin = Admin.create(connection);
     }
@@ -102,6 +106,19 @@ public final class ApacheClient {
                 "ssl.truststore.location", login.get("ca").asText(),
                 "sasl.mechanism", mechanism,
                 "sasl.jaas.config", settings);
+    }
+
+    /** The settings that get tokens by client credentials. */
+    private static Map<String, Object> tokens(JsonNode login) {
+        String url = login.get("token_url").asText();
+        String classes = "org.apache.kafka.common.security.oauthbearer.";
+        System.setProperty("org.apache.kafka.sasl.oauthbearer.allowed.urls", url);
+        return Map.of(
+                "sasl.jaas.config", classes + "OAuthBearerLoginModule required;",
+                "sasl.login.callback.handler.class", classes + "OAuthBearerLoginCallbackHandler",
+                "sasl.oauthbearer.token.endpoint.url", url,
+                "sasl.oauthbearer.client.credentials.client.id", login.get("user").asText(),
+                "sasl.oauthbearer.client.credentials.client.secret", login.get("password").asText());
     }
 
     private Object answer(JsonNode request) throws Exception {

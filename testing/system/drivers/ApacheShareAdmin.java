@@ -8,6 +8,7 @@ import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
+import org.apache.kafka.clients.admin.DescribeShareGroupsOptions;
 import org.apache.kafka.clients.admin.ListConfigResourcesOptions;
 import org.apache.kafka.clients.admin.ListGroupsOptions;
 import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
@@ -157,7 +158,10 @@ public final class ApacheShareAdmin {
     }
 
     private ShareGroupDescription describe() throws Exception {
-        return admin.describeShareGroups(List.of(GROUP)).all().get().get(GROUP);
+        var options = new DescribeShareGroupsOptions().includeAuthorizedOperations(true);
+        var group = admin.describeShareGroups(List.of(GROUP), options).all().get().get(GROUP);
+        ApacheAdmin.same(group.authorizedOperations().size(), 5);
+        return group;
     }
 
     private ConfigEntry setting() throws Exception {

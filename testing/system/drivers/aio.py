@@ -6,10 +6,16 @@ import sys
 import threading
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import KafkaError
-from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, ZERO_KEY, decode, encode, login, serve
+from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, ZERO_KEY, decode, encode, fetch_token, login, serve
+
+
+class Tokens(AbstractTokenProvider):
+    async def token(self):
+        return await asyncio.to_thread(fetch_token, login())
 
 
 class Client:
@@ -24,6 +30,7 @@ class Client:
                 "sasl_mechanism": login["mechanism"],
                 "sasl_plain_username": login["user"],
                 "sasl_plain_password": login["password"],
+                "sasl_oauth_token_provider": Tokens(),
             }
         self.producers = {}
         self.consumer = self.producer = None

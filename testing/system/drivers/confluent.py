@@ -76,6 +76,13 @@ class Client:
                 "sasl.username": login["user"],
                 "sasl.password": login["password"],
             }
+        if login and "token_url" in login:
+            self.servers |= {
+                "sasl.oauthbearer.method": "oidc",
+                "sasl.oauthbearer.token.endpoint.url": login["token_url"],
+                "sasl.oauthbearer.client.id": self.servers.pop("sasl.username"),
+                "sasl.oauthbearer.client.secret": self.servers.pop("sasl.password"),
+            }
         self.producers = {}
         self.member = self.consumer = self.producer = None
         # Its destructor ends all calls that are under way.

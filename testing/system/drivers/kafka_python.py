@@ -8,8 +8,21 @@ import threading
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 from kafka.errors import KafkaConnectionError
+from kafka.net.sasl.oauth import AbstractTokenProvider
 from kafka.structs import OffsetAndMetadata
-from serve import CHECK_SECONDS, POLL_MS, RECONNECT_MS, SECONDS_MAX, ZERO_KEY, Member, decode, encode, login, serve
+from serve import (
+    CHECK_SECONDS,
+    POLL_MS,
+    RECONNECT_MS,
+    SECONDS_MAX,
+    ZERO_KEY,
+    Member,
+    decode,
+    encode,
+    fetch_token,
+    login,
+    serve,
+)
 
 
 class Listener(ConsumerRebalanceListener):
@@ -62,6 +75,11 @@ class LostRequests(logging.Handler):
 LOST = LostRequests()
 
 
+class Tokens(AbstractTokenProvider):
+    def token(self):
+        return fetch_token(login())
+
+
 class Client:
     def __init__(self, servers, login):
         self.settings = {"bootstrap_servers": servers.split(",")}
@@ -72,6 +90,7 @@ class Client:
                 "sasl_mechanism": login["mechanism"],
                 "sasl_plain_username": login["user"],
                 "sasl_plain_password": login["password"],
+                "sasl_oauth_token_provider": Tokens(),
             }
         self.producers = {}
         self.member = self.consumer = self.producer = None

@@ -56,16 +56,19 @@ A record is a list of key, value and headers. Keys and values are texts or null.
 
 The first argument of a driver has the addresses of the brokers. If there is a second one, it names a
 JSON file with `ca`, `mechanism`, `user` and `password`: the client uses TLS, verifies the host names
-of the brokers, and logs in.
+of the brokers, and logs in. For OAUTHBEARER the file also has `token_url`, where user and password get a token.
 """
 
+import base64
 import json
 import logging
 import os
 import queue
 import sys
 import threading
+import time
 import traceback
+import urllib.request
 
 # How long `poll` waits for the first record.
 POLL_MS = 300
@@ -82,6 +85,21 @@ RECONNECT_MS = 500
 def login():
     """The contents of the JSON file, or `None`."""
     return json.load(open(sys.argv[2])) if len(sys.argv) > 2 else None
+
+
+def fetch_token(login):
+    """Gets a token by client credentials. Retries while the provider restarts."""
+    basic = base64.b64encode(f"{login['user']}:{login['password']}".encode()).decode()
+    headers, deadline = {"Authorization": f"Basic {basic}"}, time.monotonic() + SECONDS_MAX
+    request = urllib.request.Request(login["token_url"], b"grant_type=client_credentials", headers)
+    while True:
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as answer:
+                return json.load(answer)["access_token"]
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(POLL_MS / 1_000)
 
 
 def serve(client):

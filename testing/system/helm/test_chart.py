@@ -35,6 +35,7 @@ VALUES = {
     "storage": {"className": "local"},
     "kafka": {"outside": {"enabled": True, "host": OUTSIDE, "port": 19094, "annotations": {HOST_ANNOTATION: OUTSIDE}}},
     "archive": {"url": "file:///archive", "credentialsSecret": "store"},
+    "encryption": {"keysSecret": "keys"},
     "extraVolumes": [{"name": "archive", "persistentVolumeClaim": {"claimName": "archive"}}],
     "extraVolumeMounts": [{"name": "archive", "mountPath": "/archive"}],
     # The control plane shares the processors, and a late heartbeat must not cause an election.
@@ -88,6 +89,15 @@ class Site:
         self.run(
             CHART.parent / "certificates.sh", self.folder / folder, NAMESPACE, RELEASE, replicas, *outside, **options
         )
+
+    def add_master_key(self):
+        """Returns its id."""
+        made = json.loads(self.run("tidelog", "--json", "keys", "generate", "--file", "master.keys"))
+        secret = self.kubectl(
+            "create", "secret", "generic", "keys", "--from-file=master.keys", "--dry-run=client", "-ojson"
+        )
+        self.kubectl("apply", "--server-side", "--filename", "-", given=secret)
+        return made["id"]
 
     def until(self, what, look):
         return until(what, lambda: self.kubelet.step() or look())
@@ -177,6 +187,7 @@ def test_helm_and_the_api_server_accept_the_chart_and_bad_values_are_refused(sit
 
 def test_two_of_three_pods_are_alive_but_found_no_cluster(site):
     site.certificates(3, OUTSIDE)
+    site.add_master_key()
     for secret in "nodes", "hosts":
         assert "ca.key" not in site.kubelet.files("secrets", f"{RELEASE}-{secret}")
     site.kubelet.held = {f"{RELEASE}-2"}
@@ -290,6 +301,15 @@ def test_the_cluster_shrinks_only_after_the_removal_of_the_node(site):
     site.tidelog("cluster", "remove-node", "3")
     site.helm(*shrink, "--set", "removedNodes={3}")
     site.settle(3)
+
+
+def test_no_record_is_plain_and_the_master_key_rotates_without_a_restart(site):
+    status, before, new = site.report("keys", "status"), site.uids(), site.add_master_key()
+    assert status["current"] and not status["plain_channels"]
+    site.until("the rotation", lambda: site.report("keys", "rotate", "--to", new).get("current") == new)
+    site.tidelog("keys", "retire", status["current"])
+    site.settle(3)
+    assert site.uids() == before
 
 
 def test_the_archive_restores_a_channel(site):

@@ -36,8 +36,13 @@ KINDS = {
     # These tests, or parts of them, create their topics themselves.
     "noautocreate": ["0045", "0107", "0111"],
     "logins": ["0135", "0142"],
+    "denials": ["0109", "0115", "0119"],
 }
-NODE_SETTINGS = {"noautocreate": {"kafka.auto_create": False}, "logins": {"kafka.security": "sasl_plaintext"}}
+NODE_SETTINGS = {
+    "noautocreate": {"kafka.auto_create": False},
+    "logins": {"kafka.security": "sasl_plaintext"},
+    "denials": {"access.admins": ["client:*"]},
+}
 # Tests that need something that tidelog does not have.
 MISSING = {"0081": "settings that tidelog refuses", "0092": "message format 1", "0142": "logins that expire"}
 # Tests of which only the parts with this text in their names run. The others test share groups, as `clients/` does.
@@ -81,8 +86,11 @@ def prepare(cluster, source, kind, number):
     # The tests keep all cores busy. A node that gets no time must not lose its leaders.
     cluster.start(settings={"raft.tick_ms": 200, "kafka.replicas_min": 1, **NODE_SETTINGS.get(kind, {})}).settle()
     settings = {"bootstrap.servers": cluster.servers, "test.topic.random": "true", "test.timeout.multiplier": PATIENCE}
+    resources = ["cluster", "channel:*", "group:*", "transaction:*"]
+    if kind == "denials":
+        for resource in resources:
+            cluster.run("acl", "add", "anonymous", "all", resource)
     if kind == "logins":
-        resources = ["cluster", "channel:*", "group:*", "transaction:*"]
         cluster.add_user(LOGIN["sasl.username"], LOGIN["sasl.password"], *resources)
         settings |= LOGIN
     return cluster.variables | {
@@ -93,7 +101,7 @@ def prepare(cluster, source, kind, number):
         "SUBTESTS": PARTS.get(number, ""),
         "TESTS": number,
         "TEST_KAFKA_VERSION": KAFKA_VERSION,
-        "TEST_SCENARIO": "default" if kind == "logins" else kind,
+        "TEST_SCENARIO": kind if kind == "noautocreate" else "default",
         "TIDELOG": cluster.programs / "tidelog",
         "TIDELOG_PROFILE": cluster.profile,
     }

@@ -14,10 +14,12 @@ Writes three files to tools/testdata/releases/VERSION/:
 3. It makes more changes, kills the node, and puts the older segments back. So only the raft log has these changes, as
    after a power cut.
 
-The sample has no certificate and no key. None of its records expires within 100 years.
+The older records are plain, and the newer ones encrypted. The sample has no certificate and no secret: its master keys
+are constants. None of its records expires within 100 years.
 """
 
 import argparse
+import base64
 import collections
 import gzip
 import hashlib
@@ -39,6 +41,7 @@ CENTURY_MS = 100 * 365 * 86_400_000
 SMALL_SEGMENTS = {"segment.bytes": 4096}
 PASSWORDS = {"shop": "only-for-the-sample"}
 BACKUP = "release"
+RETIRED_KEY, MASTER_KEY = (base64.b64encode(bytes([number] * 32)).decode() for number in (1, 2))
 # The cluster stores the URL of its archive, so that is the same on every machine.
 ARCHIVE = pathlib.Path("/tmp/tidelog-sample/archive")
 SAMPLE_BYTES_MAX = 200_000
@@ -65,7 +68,9 @@ class Writer:
         self.settings = {}
         self.cursors = collections.defaultdict(dict)
         self.commits = collections.defaultdict(dict)
-        self.acls, self.revoked = [], []
+        self.acls, self.denials, self.revoked = [], [], []
+        self.lasting = []
+        """Checks that no later change affects."""
 
     def create(self, channel, settings, partitions=1):
         options = [f"--set={name}={value}" for name, value in settings.items()]
@@ -118,9 +123,10 @@ class Writer:
             listed = [{"channel": channel, "committed": offset} for channel, offset in sorted(commits.items())]
             yield ["group", "describe", group], [{"partitions": listed}]
         yield ["user", "list"], [{"users": sorted(PASSWORDS)}]
-        yield ["acl", "list"], [{"acls": list(self.acls)}]
+        yield ["acl", "list"], [{"acls": list(self.acls), "denials": list(self.denials)}]
         yield ["certs", "revoked"], [{"revoked": list(self.revoked)}]
         yield ["channel", "describe", "logs.*"], [{"settings": among({"name": "retention.records", "value": "5000"})}]
+        yield from self.lasting
 
 
 def write_channels(writer):
@@ -190,11 +196,77 @@ def write_as_kafka_clients(writer):
     return members
 
 
+def write_transactions(writer):
+    """An aborted transaction between two committed ones."""
+    writer.create("payments", {})
+    producer = writer.cluster.kafka.producer({"transactional.id": "payer"})
+    producer.init_transactions()
+    for value in ["first", "aborted", "last"]:
+        producer.begin_transaction()
+        send(producer, [value], topic="payments")
+        writer.note("payments", 0, value=value)
+        if value == "aborted":
+            producer.abort_transaction()
+            writer.records["payments", 0].pop()
+        else:
+            producer.commit_transaction()
+        # The control batch.
+        writer.ends["payments", 0] += 1
+
+
+def write_queue(writer):
+    """Two accepted jobs, a dead letter, and a job that is ready."""
+    writer.create("jobs", {})
+    writer.create("dlq.jobs", {})
+    writer.send("jobs", 3)
+    writer.cluster.run("work", "jobs", "--until-empty", "--", "sh", "-c", "grep -v k1 || exit 65")
+    writer.note("dlq.jobs", 0, key="k1", value="k1,jobs 0 1")
+    until("the dead letter", lambda: writer.cluster.records("dlq.jobs"))
+    writer.send("jobs", 1)
+    writer.lasting += [
+        (["group", "describe", "jobs"], [{"type": "share", "partitions": [{"start": 3, "ready": 1}]}]),
+        (["group", "dead-letters", "jobs"], [{"dead_letters": [{"offset": 1, "exit_code": 65}]}]),
+    ]
+
+
+def write_mirrored(writer):
+    """A paused mirror, whose source is gone."""
+    cluster, folder = writer.cluster, writer.cluster.folder / "source"
+    folder.mkdir()
+    with Cluster(folder, cluster.programs) as source:
+        original = Writer(source.start("--groups", 1, nodes=1))
+        original.create("mirrored", {})
+        original.send("mirrored", 5)
+        cluster.mirror("east", source, "mirrored")
+        cluster.run("mirror", "pause", "east")
+    writer.settings |= original.settings
+    writer.records |= original.records
+    writer.ends += original.ends
+    writer.lasting.append((["channel", "list"], [{"channels": among({"name": "mirrored", "mode": "mirrored"})}]))
+
+
+def write_encrypted(writer):
+    """Gives one log records under two keys, behind its plain ones. Only the second master key stays."""
+    cluster = writer.cluster
+    old = cluster.json("keys", "enable")["current"]
+    writer.send("orders", 4)
+    [new] = [key["id"] for key in cluster.json("keys", "status")["keys"] if key["id"] != old]
+    cluster.run("keys", "rotate", "--to", new)
+    writer.send("orders", 4)
+    cluster.run("keys", "retire", old)
+    writer.lasting.append((["keys", "status"], [{"current": new}]))
+
+
 def write_access(writer):
     for user, password in {**PASSWORDS, "gone": "removed-at-once"}.items():
         writer.cluster.add_user(user, password)
     writer.cluster.run("user", "remove", "gone")
     writer.allow("user:shop", "read", "channel:orders*")
+    writer.cluster.run("acl", "add", "role:guests", "read", "channel:orders", "--deny", "--from", "10.0.0.0/8")
+    denial = {"principal": "role:guests", "operations": ["read"], "resource": "channel:orders", "from": "10.0.0.0/8"}
+    writer.denials.append(denial)
+    writer.cluster.run("quota", "set", "--user", "shop", "--produce", 1_000_000)
+    writer.lasting.append((["quota", "list"], [{"quotas": [{"user": "shop", "producer_byte_rate": 1_000_000}]}]))
     issued = writer.cluster.json("certs", "issue", "--dir", writer.cluster.dir / "tls", "--client", "laptop")
     writer.cluster.run("certs", "revoke", issued["cert"], "--reason", "stolen")
     writer.revoked.append({"id": issued["id"], "note": "client laptop: stolen"})
@@ -256,10 +328,16 @@ def write_sample(programs, scratch, path):
         archive, data = ARCHIVE, cluster.data(0)
         archive.mkdir(parents=True)
         cluster.callback(shutil.rmtree, archive.parent)
+        cluster.dir.mkdir()
+        (cluster.dir / "master.keys").write_text(f"{RETIRED_KEY}\n{MASTER_KEY}\n")
         writer = Writer(cluster.start("--groups", 2, "--archive", archive.as_uri(), nodes=1, settings=SETTINGS))
         write_channels(writer)
+        write_encrypted(writer)
         write_compacted(writer)
         write_tiered(writer, data)
+        write_transactions(writer)
+        write_queue(writer)
+        write_mirrored(writer)
         members = write_as_kafka_clients(writer)
         write_access(writer)
         of_cluster = write_cluster_state(writer)
@@ -268,7 +346,7 @@ def write_sample(programs, scratch, path):
         cluster.down()
         cluster.up()
         write_to_raft_log_only(writer, data, scratch / "logs")
-        pack([data, archive], [str(scratch), str(programs), str(ROOT), "PRIVATE KEY"], path)
+        pack([data, archive], [str(scratch), str(programs), str(ROOT), "PRIVATE KEY", MASTER_KEY], path)
         # A member cannot leave its group without a node.
         cluster.up()
         for member in members:
@@ -281,6 +359,7 @@ def write_expected(programs, directory, restored, path):
     facts = {
         "backup": BACKUP,
         "configuration": ZONES,
+        "master_key": MASTER_KEY,
         "passwords": PASSWORDS,
         # The last batch of this channel, which its producer might send again.
         "idempotent": {"channel": "kafka", "end": 2 * len(CODECS)},

@@ -9,6 +9,7 @@
 3. Each acknowledged record must be at its offset. Commits and a cursor must have their values, and the replicas must be
    equal and intact. The same must be true after a restart of all nodes.
 4. The cluster grows to six nodes. The topic of the older build must spread over them, and step 3 must hold again.
+5. The cluster enables encryption, which it has refused before its last upgrade. Step 3 must hold once more.
 """
 
 import functools
@@ -18,14 +19,16 @@ import tempfile
 import pytest
 from confluent_kafka import KafkaException, ShareConsumer, TopicPartition
 
+from system.encryption.sites import SECRET, contents
 from system.harness import install
+from system.harness.cluster import configure
 from system.harness.kafka import Kafka, compare
 from system.harness.load import Ledger, Load, NativeLoad
 from system.harness.processes import ROOT, attempt, poll, run, until
 
 STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
-# The apply versions that introduced transactions and work queues.
-TRANSACTIONS_VERSION = QUEUES_VERSION = 2
+# The apply versions that introduced transactions, work queues and encryption.
+TRANSACTIONS_VERSION = QUEUES_VERSION = KEYS_VERSION = 2
 PARTITIONS = {"kafka": 24, "native": 1, "ledger": 3}
 
 
@@ -165,12 +168,22 @@ def roll(cluster, builds, load, ledger, queues):
     wait_until_healthy(cluster)
     # The exit code follows the verdict, which is `unavailable` for a moment while a new cluster spreads its leaders.
     version = cluster.report("cluster", "status")["nodes"][0]["apply_version"]
+    keys = [builds["new"] / "tidelog", "--profile", cluster.profile, "keys"]
+    run(*keys, "generate", "--file", cluster.dir / "master.keys")
+    configurations = {node: (cluster.node(node) / "config.toml").read_text() for node, _ in STEPS}
     for node, name in STEPS:
         wait_until_healthy(cluster)
         assert version >= TRANSACTIONS_VERSION or ledger.number == 0, "a transaction has begun before the last upgrade"
         if version < QUEUES_VERSION and (node, name) == STEPS[-1]:
             queues.check_refused()
             wait_until_healthy(cluster)
+        if version < KEYS_VERSION and (node, name) == STEPS[-1]:
+            refused = attempt(*keys, "enable")
+            assert refused.returncode == 1 and "upgrade all nodes" in refused.stderr, refused
+        # Release 0.1 refuses a configuration with this key.
+        (cluster.node(node) / "config.toml").write_text(configurations[node])
+        if name == "new":
+            configure(cluster.node(node) / "config.toml", {"encryption.key_file": "../master.keys"})
         cluster.restart(node, "--tidelogd", builds[name] / "tidelogd")
         assert os.path.samefile(f"/proc/{cluster.pid(node)}/exe", builds[name] / "tidelogd")
         load.wait_for_progress(records=50)
@@ -228,3 +241,9 @@ def test_upgrade(cluster, builds):
     # The four groups of the older build could have only four leaders.
     assert all(3 <= count <= 5 for count in led) and all(9 <= count <= 15 for count in stored)
     verify(cluster, load, member, native, ledger)
+
+    assert set(cluster.json("keys", "enable")["plain_channels"]) >= {"kafka", "native"}
+    cluster.run("produce", "native", given=SECRET)
+    native.sent.append(SECRET)
+    verify(cluster, load, member, native, ledger)
+    assert not any(SECRET.encode() in content for content in contents(cluster.dir).values() if content)

@@ -217,6 +217,8 @@ impl Answer for Listed {
 fn state(backup: &ListedBackup) -> &'static str {
     if backup.missing_checkpoints > 0 || backup.partitions.iter().any(|log| !log.missing.is_empty()) {
         "objects are missing"
+    } else if backup.missing_keys > 0 {
+        "key files are missing"
     } else {
         "listed in the store"
     }

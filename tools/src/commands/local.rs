@@ -31,11 +31,26 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
         let probed = progress::during("testing the archive", remote::probe(url, fastrand::u64(..))).await;
         probed.map_err(|source| CliError::StoreUnusable { source })?;
     }
-    let Up { nodes, base_port, groups, kafka_tls, archive, schema_registry, memory, .. } = up;
-    let shape =
-        Shape { nodes, base_port, groups, kafka_tls, archive, schema_registry, memory, ..Shape::default() };
+    let Up { encrypt, nodes, base_port, groups, kafka_tls, archive, schema_registry, memory, .. } = up;
+    let shape = Shape {
+        encrypt,
+        nodes,
+        base_port,
+        groups,
+        kafka_tls,
+        archive,
+        schema_registry,
+        memory,
+        ..Shape::default()
+    };
     let starting = local::start(&up.local.dir, shape, &server, up.local.server.wait_seconds);
     let brought = progress::during("waiting until all nodes are ready", starting).await?;
+    if encrypt {
+        // The nodes enable it by themselves. This waits for them.
+        let client = online::admin(&online::connect(Some(&brought.layout.profile()), Timeouts::Work)?);
+        progress::during("waiting for the keys", tidelog_operations::keys::enable(&client, None, &()))
+            .await?;
+    }
     if let Some(name) = up.name {
         let client = online::connect(Some(&brought.layout.profile()), Timeouts::Work)?;
         client.rename_cluster(&name.to_string()).await.map_err(|cause| CliError::Incomplete {

@@ -16,7 +16,7 @@ use tidelog_wire::protocol::{FindingKind, Health, Level, NextStep};
 use super::local::Plan;
 use super::report::{Diagnosis, Kind, Report};
 use super::supervisor::Supervised;
-use super::{addresses, certificates, directory, queues, shell};
+use super::{addresses, certificates, directory, queues, shell, tokens};
 use crate::commands::cluster::compare;
 use crate::error::CliError;
 use crate::local::Layout;
@@ -83,6 +83,7 @@ pub(super) async fn examine_with(
             );
             queues::check(usage, path, &mut report);
             addresses::check(&probes, health, &mut report);
+            tokens::check(client, &mut report).await;
         }
         Err(NoVerdict::Silence(error) | NoVerdict::Refusal(error)) => {
             let down = steps.diagnoses(|_| true);

@@ -12,7 +12,7 @@ use super::certificates::{self, PemPaths};
 use super::configuration::{Settings, Start, Unknown};
 use super::report::{Diagnosis, Kind, Report};
 use super::supervisor::START;
-use super::{directory, machine, permissions, shell};
+use super::{directory, machine, master_keys, permissions, shell};
 use crate::files;
 use crate::times::now;
 
@@ -61,6 +61,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     if let Some(settings) = &settings {
         certificates::check_hosts(settings, &mut report);
         machine::check_ports(settings, &mut report);
+        master_keys::check(&dir, settings, &mut report);
     }
     let volume = identity.and_then(|_| directory::check_volume(&dir, settings.as_ref(), &mut report));
     let survey = volume.and_then(|volume| directory::check_replicas(&dir, &volume, start, &mut report));

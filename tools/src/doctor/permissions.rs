@@ -24,8 +24,16 @@ use crate::owners::IDENTITY;
 /// systemd gives this folder to the user of the unit.
 const STATE_DIR: &str = "/var/lib/tidelog";
 /// The keys that name files which a start reads.
-const READ: [&str; 7] =
-    ["tls.ca", "tls.cert", "tls.key", "kafka.tls_cert", "kafka.tls_key", "admin.tls_cert", "admin.tls_key"];
+const READ: [&str; 8] = [
+    "tls.ca",
+    "tls.cert",
+    "tls.key",
+    "kafka.tls_cert",
+    "kafka.tls_key",
+    "admin.tls_cert",
+    "admin.tls_key",
+    "encryption.key_file",
+];
 
 #[derive(Clone, Copy)]
 struct User {

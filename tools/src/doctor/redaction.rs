@@ -24,6 +24,9 @@ impl Redaction {
         let name = format!(r"[\w.-]*(?:{SECRET_NAME})[\w.-]*");
         let patterns = [
             r"()-----BEGIN [A-Z ]*PRIVATE KEY-----[A-Za-z0-9+/=\s\\]*(?:-----END [A-Z ]*-----)?".to_owned(),
+            // A key command may have any secret, and a master key may be pasted anywhere.
+            r"(?i)(key[_-]command[ =])[^\n]*".to_owned(),
+            r"()[A-Za-z0-9+/]{43}=".to_owned(),
             // User and password of a URL. A password may contain `/` and `@`.
             r#"(://)[^\s"`]*(@)"#.to_owned(),
             // The query of a URL, which has the signature of a signed one.
@@ -75,6 +78,7 @@ mod tests {
             ("s3://bob:a/b@c@bucket/folder failed", "s3://REMOVED@bucket/folder failed"),
             ("GET https://store/a?sv=1&sig=abc: 403", "GET https://store/a?REMOVED 403"),
             ("password = \"two words\" # old", "password = \"REMOVED\" # old"),
+            ("key_command = \"get -p \\\"a b\\\"\"\nnode = 1", "key_command REMOVED\nnode = 1"),
             ("sasl.password='two words'", "sasl.password='REMOVED'"),
             ("{\"Session-Token\":\"abc\",\"node\":1}", "{\"Session-Token\":\"REMOVED\",\"node\":1}"),
             ("Authorization: Basic Ym9i, then", "Authorization: REMOVED, then"),

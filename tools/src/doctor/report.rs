@@ -24,6 +24,7 @@ pub(super) enum Kind {
     BadConfiguration,
     BadCertificate,
     CertificateExpiring,
+    MasterKeyMissing,
     PortInUse,
     DirectoryInUse,
     NoPermission,
@@ -51,6 +52,7 @@ impl Kind {
             self,
             Self::BadConfiguration
                 | Self::BadCertificate
+                | Self::MasterKeyMissing
                 | Self::PortInUse
                 | Self::DirectoryInUse
                 | Self::NoPermission

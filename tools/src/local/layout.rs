@@ -13,6 +13,7 @@ use super::process::{DATA, NodeProcess};
 use crate::commands::certs;
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
+use crate::master_keys;
 
 const NODES_DEFAULT: u64 = 3;
 /// Default number of data groups.
@@ -33,6 +34,8 @@ pub struct Shape {
     pub checkpoint_seconds: Option<u64>,
     /// Whether Kafka clients must use TLS and log in. `false` keeps what an existing cluster has.
     pub kafka_tls: bool,
+    /// Whether all records are encrypted at rest. `false` keeps what an existing cluster has.
+    pub encrypt: bool,
     /// URL of the archive.
     pub archive: Option<String>,
     /// URL of the schema registry.
@@ -71,6 +74,9 @@ struct Facts {
     /// Whether Kafka clients must use TLS and log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     kafka_tls: bool,
+    /// Whether it has encrypted from its first record on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    encrypt: bool,
     /// URL of the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     archive: Option<String>,
@@ -180,6 +186,9 @@ impl Layout {
         if shape.kafka_tls {
             kafka::make_certificates(&dir)?;
         }
+        if shape.encrypt {
+            master_keys::provide(&dir)?;
+        }
         let groups = shape.groups.unwrap_or(GROUPS_DEFAULT);
         let facts = Facts {
             version: VERSION,
@@ -192,6 +201,7 @@ impl Layout {
             base_port,
             checkpoint_seconds: shape.checkpoint_seconds,
             kafka_tls: shape.kafka_tls,
+            encrypt: shape.encrypt,
             archive: shape.archive,
             schema_registry: shape.schema_registry,
             memory: shape.memory,
@@ -304,7 +314,10 @@ impl Layout {
             schemas.unwrap_or_default(),
             memory.unwrap_or_default()
         );
-        files::replace(&path, &text, Access::Public)
+        let keys =
+            files::exists(&self.dir.join(master_keys::FILE)).then(|| format!("../{}", master_keys::FILE));
+        let keys = keys.map(|file| master_keys::config_table("key_file", &file, self.facts.encrypt));
+        files::replace(&path, &format!("{text}{}", keys.unwrap_or_default()), Access::Public)
     }
 
     fn write_profile(&self) -> Result<()> {
@@ -333,6 +346,9 @@ impl Layout {
             Some(asked) if asked != found => differs(key, found.to_string(), asked.to_string()),
             Some(_) | None => Ok(()),
         };
+        if shape.encrypt && !self.facts.encrypt {
+            return differs("encrypt", "off".to_owned(), "on".to_owned());
+        }
         if shape.kafka_tls && !self.facts.kafka_tls {
             return differs("kafka-tls", "off".to_owned(), "on".to_owned());
         }

@@ -84,7 +84,9 @@ fn every_daily_command_has_examples_and_they_work() {
     abandon(&cluster, "billing-0");
 
     // Those of `mirror` need a second cluster, so `testing/system/mirror/test_pages.py` runs them.
-    for example in examples.iter().filter(|line| !line.starts_with("tidelog mirror")) {
+    // Those of `keys` need master keys, and are steps of `testing/system/encryption/test_story.py`.
+    let runs_here = |line: &&String| !line.starts_with("tidelog mirror") && !line.starts_with("tidelog keys");
+    for example in examples.iter().filter(runs_here) {
         run(&cluster, home.path(), example);
     }
 }

@@ -66,7 +66,7 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
     app.wait_for(&["channel", "create", "mine"], "the client creates nothing", |answer| {
         failed_with(answer, "E2270") && answer["outcome"] == "not_committed"
     });
-    assert_eq!(cluster.json(&["acl", "list"]), json!({ "acls": [] }));
+    assert_eq!(cluster.json(&["acl", "list"]), json!({ "acls": [], "denials": [] }));
     assert!(cluster.refused(1, &["acl", "remove", "client:app", "all", "channel:ord*"]).contains("E3272"));
 }
 
@@ -114,7 +114,11 @@ fn users_are_added_listed_and_removed() {
     assert_eq!(added.get("warning"), None);
 
     cluster.json(&["user", "remove", "alice"]);
-    assert_eq!(cluster.json(&["acl", "list"]), json!({ "acls": [] }), "the permissions are gone, too");
+    assert_eq!(
+        cluster.json(&["acl", "list"]),
+        json!({ "acls": [], "denials": [] }),
+        "the permissions are gone, too"
+    );
     assert!(cluster.refused(1, &["user", "remove", "alice"]).contains("E3271"));
     assert!(cluster.refused(1, &["user", "set", "bob"]).contains("E3270"), "there is no terminal");
     std::fs::write(&password, "\n").unwrap();

@@ -17,6 +17,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_tls::Authority;
 use tidelog_tools::local::{Layout, Shape};
+use tidelog_wire::ids::ClusterId;
 use tidelog_wire::kafka::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData, ProduceRequest, Request,
     Response, TopicProduceData,
@@ -33,6 +34,8 @@ struct Expected {
     backup: String,
     /// Keys that the node of the sample had.
     configuration: String,
+    /// Release 0.1.0 has none.
+    master_key: Option<String>,
     passwords: BTreeMap<String, String>,
     idempotent: Written,
     keys: Vec<String>,
@@ -41,6 +44,17 @@ struct Expected {
     both: Vec<Check>,
     directory: Vec<Check>,
     restored: Vec<Check>,
+}
+
+impl Expected {
+    /// The shape of one node in `dir`, which gets the master key of the release.
+    fn single_node(&self, dir: &Path, base_port: u16) -> Shape {
+        if let Some(key) = &self.master_key {
+            std::fs::write(dir.join("master.keys"), key).unwrap();
+        }
+        let encrypt = self.master_key.is_some();
+        Shape { nodes: Some(1), base_port: Some(base_port), encrypt, ..Shape::default() }
+    }
 }
 
 /// A channel of one partition, and its log end.
@@ -152,8 +166,7 @@ fn the_data_directory_of_every_release_opens_with_all_its_contents() {
         let data = copy.path().join("data");
         let owner = Identity::read(&OsStorage, &data).unwrap().identity;
         let cluster = Cluster::prepared(|dir, base_port| {
-            let (nodes, base_port, archive) = (Some(1), Some(base_port), Some(url));
-            let shape = Shape { nodes, base_port, archive, ..Shape::default() };
+            let shape = Shape { archive: Some(url), ..expected.single_node(dir, base_port) };
             let layout = Layout::make_with(dir, shape, &Authority::create(owner.cluster).unwrap()).unwrap();
             std::fs::rename(&data, layout.data_dir(0)).unwrap();
             let config = dir.join("node-0/config.toml");
@@ -175,7 +188,10 @@ fn the_archive_of_every_release_restores_its_backup_and_its_newest_state() {
     for release in releases() {
         let ((_copy, url), expected) = (unpack(&release), expected(&release));
         for point in [&["--backup", &expected.backup][..], &[]] {
-            let cluster = Cluster::with(1, &["--groups", "1"]);
+            let cluster = Cluster::prepared(|dir, base_port| {
+                let shape = Shape { groups: Some(1), ..expected.single_node(dir, base_port) };
+                Layout::make_with(dir, shape, &Authority::create(ClusterId(7)).unwrap()).unwrap();
+            });
             cluster.json(&[&["restore", "--from", &url][..], point].concat());
             compare(&cluster, expected.both.iter().chain(&expected.restored));
             if !point.is_empty() {

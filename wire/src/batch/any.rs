@@ -2,13 +2,13 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use super::rules::{self, CONTROL, TRANSACTIONAL};
+use super::rules::{self, CONTROL, ENCRYPTED, TRANSACTIONAL};
 use super::{
     Batch, BatchError, BatchHeader, BatchLimits, CODEC_MASK, Codec, HEADER_BYTES, LENGTH_FROM, MAGIC,
 };
 use crate::ids::{Offset, ProducerEpoch, TimestampMs};
 
-/// A complete batch from a log, with a correct checksum. Readers use this type.
+/// A complete, plain batch from a log, with a correct checksum. Readers use this type.
 ///
 /// Every [`Batch`] is also an `AnyBatch`. The reverse is not true, because a Kafka log contains
 /// batches that no producer may send: with gaps between the offsets, without records, of a
@@ -160,8 +160,14 @@ impl AnyBatch {
     /// The same header without any record, and so without a codec. Computes the checksum.
     #[must_use]
     pub fn without_records(&self) -> Self {
-        let header = BatchHeader { attributes: self.header.attributes & !CODEC_MASK, ..self.header };
+        let header =
+            BatchHeader { attributes: self.header.attributes & !(CODEC_MASK | ENCRYPTED), ..self.header };
         Self { header, codec: Codec::None, ..self.clone() }.with_body(0, &[])
+    }
+
+    /// Refuses the encrypted batch that a [`Batch`] may carry to its log.
+    pub(crate) const fn check_plain(&self) -> Result<(), BatchError> {
+        if self.header.is_encrypted() { Err(BatchError::Attributes { bits: ENCRYPTED }) } else { Ok(()) }
     }
 
     /// The same header before other records, of which there are `count`. Computes the checksum.
@@ -176,6 +182,7 @@ impl AnyBatch {
 
     /// The same records after another header. Computes the checksum.
     pub(super) fn with_header(&self, header: BatchHeader) -> Self {
+        assert!(!self.header.is_encrypted(), "nobody could decrypt a batch with another header");
         let (header, bytes) = super::sealed(header, BytesMut::from(self.bytes.as_ref()));
         Self { bytes, header, ..*self }
     }

@@ -12,7 +12,7 @@
 //! which has a producer id but no sequence. Compaction removes records from a batch, sometimes all,
 //! and keeps the offsets of the others.
 
-use super::{BatchError, BatchHeader, CODEC_MASK, Codec, LOG_APPEND_TIME, ProducerStamp};
+use super::{BatchError, BatchHeader, CODEC_MASK, Codec, ENCRYPTION_BYTES, LOG_APPEND_TIME, ProducerStamp};
 use crate::ids::ProducerId;
 use crate::limits;
 
@@ -22,6 +22,19 @@ pub(super) const TRANSACTIONAL: u16 = 1 << 4;
 pub(super) const CONTROL: u16 = 1 << 5;
 /// Attribute bit: the base timestamp is also the time from which compaction may remove deletions.
 pub(super) const DELETE_HORIZON: u16 = 1 << 6;
+/// Attribute bit: the records are encrypted. Kafka does not have it, and no client sends or receives it.
+pub(super) const ENCRYPTED: u16 = 1 << 15;
+
+/// The attributes and the size of the body that a stored batch has after decryption. The rules apply to these.
+pub(super) fn decrypted(header: &BatchHeader, body_bytes: usize) -> Result<(BatchHeader, usize), BatchError> {
+    if !header.is_encrypted() {
+        return Ok((*header, body_bytes));
+    }
+    let plain_bytes =
+        body_bytes.checked_sub(ENCRYPTION_BYTES).filter(|_| !header.is_control() && header.record_count > 0);
+    let plain = BatchHeader { attributes: header.attributes & !ENCRYPTED, ..*header };
+    Ok((plain, plain_bytes.ok_or(BatchError::Attributes { bits: ENCRYPTED })?))
+}
 
 /// Checks the header of a batch that a producer sends.
 pub(super) fn from_producer(
@@ -33,6 +46,20 @@ pub(super) fn from_producer(
         return Err(bad_count(header));
     }
     Ok((count, codec, producer(header)?))
+}
+
+/// Checks the header of a batch that a producer sends in a transaction.
+pub(super) fn in_transaction(
+    header: &BatchHeader,
+    body_bytes: usize,
+) -> Result<(u32, Codec, Option<ProducerStamp>), BatchError> {
+    let flipped = BatchHeader { attributes: header.attributes ^ TRANSACTIONAL, ..*header };
+    let (count, codec, producer) = from_producer(&flipped, body_bytes)?;
+    if producer.is_none() {
+        let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
+        return Err(BatchError::Producer { id, epoch, sequence });
+    }
+    Ok((count, codec, producer))
 }
 
 /// Checks the header of a batch in a log.

@@ -3,7 +3,7 @@
 //! A part that no rule expresses is an error, because a similar rule could allow more.
 
 use super::AclCreation;
-use crate::access::{Operation, Operations, Principal, Resource, ResourceKind};
+use crate::access::{AddressRange, Effect, Operation, Operations, Principal, Resource, ResourceKind};
 
 /// In a filter, matches every type of resource, type of pattern, operation or type of permission.
 pub const ANY: i8 = 1;
@@ -21,7 +21,9 @@ pub const MATCH: i8 = 2;
 pub const LITERAL: i8 = 3;
 /// The type of pattern for all names with a prefix.
 pub const PREFIXED: i8 = 4;
-/// The only type of permission that rules have.
+/// The type of permission of a denial.
+pub const DENY: i8 = 2;
+/// The type of permission of an allowance.
 pub const ALLOW: i8 = 3;
 /// The operation that stands for all others.
 pub const ALL: i8 = 2;
@@ -37,13 +39,42 @@ pub const ANONYMOUS: &str = "ANONYMOUS";
 /// # Errors
 /// Why no rule can have it.
 pub fn principal(text: &str) -> Result<Principal, &'static str> {
+    if let Some(name) =
+        text.strip_prefix("Role:").filter(|name| Principal::is_role(name) && !name.ends_with('*'))
+    {
+        return Ok(Principal::Role(name.to_owned()));
+    }
     match text.strip_prefix("User:") {
         Some(ANONYMOUS) => Ok(Principal::Anonymous),
         Some(name) if name == WILDCARD || Principal::is_name(name) => Ok(Principal::User(name.to_owned())),
-        Some(_) | None => {
-            Err("its principal is not `User:*` or `User:NAME`: use a name of 1 to 128 visible ASCII \
-                               characters without `,` and `*`, and for a certificate only its common name")
-        }
+        Some(_) | None => Err(
+            "its principal is not `User:*`, `User:NAME` or `Role:NAME`: use a name of 1 to 128 visible ASCII \
+                               characters without `,` and `*`, and for a certificate only its common name",
+        ),
+    }
+}
+
+/// The addresses for which the host of a binding stands. `None` for all of them.
+///
+/// # Errors
+/// Why no rule can have it.
+pub fn range(host: &str) -> Result<Option<AddressRange>, &'static str> {
+    let range = (host != WILDCARD).then(|| host.parse()).transpose();
+    range.map_err(|_| "its host is not `*`, an IP address, or a network such as `10.0.0.0/8`")
+}
+
+/// The host of a binding for these addresses.
+#[must_use]
+pub fn host(from: Option<AddressRange>) -> String {
+    from.map_or_else(|| WILDCARD.to_owned(), |range| range.to_string())
+}
+
+/// Kafka's number for an effect.
+#[must_use]
+pub const fn permission_type(effect: Effect) -> i8 {
+    match effect {
+        Effect::Allow => ALLOW,
+        Effect::Deny => DENY,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 
+use super::tokens::Token;
 use crate::access::{Acl, KeysChanges, UserKeys};
 use crate::certificates::Revocation;
 use crate::enum_table::enum_table;
@@ -40,11 +41,11 @@ enum_table! {
         /// Adds a user, or changes the password of an existing one. The password itself never leaves the
         /// client.
         SetUser { name: String, keys: Box<UserKeys> } => "SetUser",
-        /// Removes a user and the rules for this user alone. A missing one is not an error.
+        /// Removes a user and the allowances for this user alone. A missing one is not an error.
         RemoveUser { name: String } => "RemoveUser",
         /// Lists all rules. Any node answers.
         Acls => "Acls",
-        /// Allows a principal more operations on a resource.
+        /// Adds operations to a rule, which may also be a denial.
         Allow(Acl) => "Allow",
         /// Takes operations away from a rule. A missing rule is not an error.
         Withdraw(Acl) => "Withdraw",
@@ -70,6 +71,10 @@ enum_table! {
         ChangeQuota { change: Box<QuotaChange>, dry_run: bool } => "ChangeQuota",
         /// Adds an item, unless somebody has removed it since the first request of this kind. Changes no password and no rate.
         Restore(Box<ArchivedAccess>) => "RestoreAccess",
+        /// Checks a token as a login on the answering node does.
+        CheckToken(Token) => "CheckToken",
+        /// Asks how the names of users with tokens begin on the answering node.
+        TokenPrefix => "TokenPrefix",
     }
 
     /// Name of the request in errors and logs.
@@ -86,6 +91,8 @@ impl AccessRequest {
             | Self::SaltCluster
             | Self::Revocations
             | Self::Certificates
+            | Self::CheckToken(_)
+            | Self::TokenPrefix
             | Self::Quotas => false,
             Self::ChangeQuota { dry_run, .. } => !*dry_run,
             Self::SetUser { .. }
@@ -110,11 +117,11 @@ pub(super) mod samples {
     use crate::protocol::Answer;
 
     fn acl() -> Acl {
-        Acl {
-            principal: "user:alice".parse().unwrap(),
-            resource: "channel:orders-*".parse().unwrap(),
-            operations: [Operation::Read, Operation::DescribeConfigs].into(),
-        }
+        Acl::allow(
+            "user:alice".parse().unwrap(),
+            "channel:orders-*".parse().unwrap(),
+            [Operation::Read, Operation::DescribeConfigs].into(),
+        )
     }
 
     pub(in crate::protocol) fn requests() -> [AccessRequest; 9] {

@@ -12,9 +12,11 @@ use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
 use super::events::EventPage;
 use super::failure::ErrorReply;
 use super::health::{Health, NodeReport};
+use super::keys::KeyAnswer;
 use super::mirrors::MirrorAnswer;
 use super::queues::QueueAnswer;
 use super::search::SearchAnswer;
+use super::tokens::{TokenError, TokenLogin};
 use super::transactions::TransactionAnswer;
 use super::usage::UsageAnswer;
 use crate::access::Acl;
@@ -23,6 +25,7 @@ use crate::ids::{
     BootEpoch, CertificateId, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId,
     Offset, ProducerId, RaftIndex, ReplicaId, Term, TimestampMs,
 };
+use crate::keys::MasterKeyId;
 use crate::quotas::{Entity, Rates};
 
 /// The answer to a request. Add new variants at the end only, because their order is the encoding.
@@ -147,6 +150,16 @@ pub enum Answer {
     Search(SearchAnswer),
     /// To `Mirror`.
     Mirror(Box<MirrorAnswer>),
+    /// To `AccessRequest::CheckToken`.
+    Token(Result<TokenLogin, TokenError>),
+    /// To `AccessRequest::TokenPrefix`. `None` if the node accepts no tokens.
+    TokenPrefix(Option<String>),
+    /// To `Keys`.
+    Keys(KeyAnswer),
+    /// To `CopyKeysRequest::MasterKeys`. `None` if the cluster does not encrypt.
+    MasterKeys(Option<Vec<MasterKeyId>>),
+    /// To `CopyKeysRequest::Chains`, in their order.
+    KeyedChains(Vec<Chain>),
 }
 
 impl Answer {

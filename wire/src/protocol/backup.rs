@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 
-use crate::ids::{ClusterId, Generation, GroupId, Incarnation, Offset, RaftIndex, Term};
+use crate::ids::{Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, RaftIndex, Term};
+use crate::keys::WrappedKey;
 
 /// Longest time for which a backup holds commits back.
 pub const HOLD_MAX: Duration = Duration::from_secs(5);
@@ -72,4 +73,16 @@ pub enum BackupProgress {
     Complete { channels: Vec<(String, Generation, Vec<Offset>)> },
     /// A repetition does not help. There is no new backup.
     Failed { reason: String },
+}
+
+/// What a restore or an import asks of a cluster that encrypts. Any node answers, and only to an administrator.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+pub enum CopyKeysRequest {
+    /// Returns the ids of the master keys that all running nodes have. Every client learns that a cluster does not encrypt.
+    MasterKeys,
+    /// Lets a channel read batches with these keys. A repetition changes nothing.
+    Adopt { generation: Generation, keys: Vec<WrappedKey> },
+    /// Returns what `log` stores in place of these chains of a source with plain records.
+    Chains { log: LogId, chains: Vec<Chain> },
 }

@@ -218,6 +218,14 @@ enum_table! {
         MirrorUnproven => "mirror_unproven",
         /// A mirror has not been complete for 5 minutes.
         MirrorBehind => "mirror_behind",
+        /// A node cannot refresh the keys of the OIDC provider.
+        OidcKeysStale => "oidc_keys_stale",
+        /// A node cannot decrypt records that a client has asked for.
+        RecordsUndecryptable => "records_undecryptable",
+        /// A node lacks a master key, or would lack one after a restart.
+        MasterKeyMissing => "master_key_missing",
+        /// `tidelog keys enable` or `rotate` makes no progress.
+        KeyChangeStuck => "key_change_stuck",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.

@@ -17,6 +17,8 @@ pub const DEAD_LETTERS_PER_REQUEST_MAX: usize = 2_048;
 pub const FAILURE_MESSAGE_BYTES_MAX: usize = 255;
 /// Most bytes of [`FailureReport::output`].
 pub const FAILURE_OUTPUT_BYTES_MAX: usize = 1_024;
+/// The same in a queue. There it may be a whole report, encrypted and in base64.
+const STORED_OUTPUT_BYTES_MAX: usize = 1_800;
 
 enum_table! {
     /// A request about work queues. `group` is the name of a share group. Add new variants at the end only, because their
@@ -121,7 +123,7 @@ pub struct FailureReport {
 crate::encode_struct!(FailureReport {
     message: text FAILURE_MESSAGE_BYTES_MAX,
     exit_code,
-    output: text FAILURE_OUTPUT_BYTES_MAX,
+    output: text STORED_OUTPUT_BYTES_MAX,
 });
 
 impl FailureReport {

@@ -4,12 +4,13 @@ use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
 use super::appends::AppendRequest;
-use super::backup::{BackupStep, BarrierStep};
+use super::backup::{BackupStep, BarrierStep, CopyKeysRequest};
 use super::balance::BalanceRequest;
 use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
 use super::health::HealthRequest;
+use super::keys::KeyRequest;
 use super::mirrors::MirrorRequest;
 use super::queues::QueueRequest;
 use super::search::SearchRequest;
@@ -139,6 +140,10 @@ pub enum Request {
     Search(SearchRequest),
     /// Reads or changes mirrors.
     Mirror(Box<MirrorRequest>),
+    /// Shows or changes the keys of encryption at rest.
+    Keys(KeyRequest),
+    /// Prepares a `Copy` or an `Import` into an encrypted channel.
+    CopyKeys(CopyKeysRequest),
 }
 
 /// Most channels in one request.
@@ -248,6 +253,7 @@ impl Request {
             Self::Access(request) => request.name(),
             Self::Copy { .. } => "Copy",
             Self::Import { .. } => "Import",
+            Self::CopyKeys(_) => "CopyKeys",
             Self::Append(_) => "Append",
             Self::Archive => "Archive",
             Self::Backup(_) | Self::ExpiringBackup { .. } => "Backup",
@@ -258,6 +264,7 @@ impl Request {
             Self::Usage(_) => "Usage",
             Self::Search(_) => "Search",
             Self::Mirror(_) => "Mirror",
+            Self::Keys(_) => "Keys",
             Self::Browse(_) | Self::BrowseCommitted(_) => "Browse",
             Self::Transactions(request) => request.name(),
             Self::Queues(request) => request.name(),
@@ -290,6 +297,7 @@ impl Request {
             | Self::Barrier { .. }
             | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
+            Self::CopyKeys(request) => matches!(request, CopyKeysRequest::Adopt { .. }),
             Self::Rebalance { dry_run } => !*dry_run,
             Self::ClusterName { new } => new.is_some(),
             Self::Balance(request) => request.has_side_effects(),
@@ -301,6 +309,7 @@ impl Request {
             Self::Transactions(request) => request.has_side_effects(),
             Self::Queues(request) => request.has_side_effects(),
             Self::Mirror(request) => request.has_side_effects(),
+            Self::Keys(request) => request.has_side_effects(),
             // A producer id that no producer uses changes nothing.
             Self::InitProducer
             | Self::Metadata { .. }

@@ -14,7 +14,7 @@ use super::browse::{BrowsedRecord, Excerpt};
 use crate::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use crate::lengths::wide;
 use crate::records::Record;
-pub use token::TokenError;
+pub use token::SearchTokenError;
 
 /// Most records in one page.
 pub const FOUND_RECORDS_MAX: u32 = 10_000;

@@ -6,6 +6,8 @@ mod barrier;
 mod certificates;
 mod clients;
 mod copies;
+mod copy_keys;
+mod keys;
 mod mirrors;
 mod monitoring;
 mod queues;
@@ -13,6 +15,7 @@ mod quotas;
 mod removal;
 mod samples;
 mod search;
+mod tokens;
 mod transactions;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -43,7 +46,9 @@ fn requests() -> Vec<Request> {
         certificates::requests(),
         clients::requests(),
         copies::requests(),
+        copy_keys::requests(),
         search::requests(),
+        keys::requests(),
         mirrors::requests(),
         appends::requests(),
         balance::requests(),
@@ -52,6 +57,7 @@ fn requests() -> Vec<Request> {
         queues::requests(),
         quotas::requests(),
         removal::requests(),
+        tokens::requests(),
         transactions::requests(),
     ]
     .concat()
@@ -63,7 +69,9 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         certificates::answers(),
         clients::answers(),
         copies::answers(),
+        copy_keys::answers(),
         search::answers(),
+        keys::answers(),
         mirrors::answers(),
         appends::answers(),
         balance::answers(),
@@ -72,6 +80,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         queues::answers(),
         quotas::answers(),
         removal::answers(),
+        tokens::answers(),
         transactions::answers(),
     ]
     .concat()

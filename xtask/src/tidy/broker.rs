@@ -14,7 +14,7 @@ use crate::tree::Tree;
 
 const SOURCE: &str = "broker/src/";
 /// The modules below `lib.rs`, from the lowest to the highest.
-const ORDER: [&str; 18] = [
+const ORDER: [&str; 19] = [
     "mutex",
     "effects",
     "error",
@@ -32,6 +32,7 @@ const ORDER: [&str; 18] = [
     "queues",
     "cluster",
     "mirrors",
+    "keys",
     "monitoring",
 ];
 /// These may use every module, and add methods to `Broker`.

@@ -13,24 +13,25 @@ const PAGES: &str = "docs/errors/";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
-const RANGES: [(&str, &[&str]); 14] = [
-    ("engine", &["E01", "E02"]),
+const RANGES: [(&str, &[&str]); 15] = [
+    ("engine", &["E01", "E02", "E19", "E26"]),
     // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
     ("consensus", &["E11", "E12", "E13", "E21"]),
-    ("state", &["E12", "E18", "E24"]),
-    ("node", &["E11", "E12", "E13"]),
+    ("state", &["E12", "E18", "E19", "E24"]),
+    ("node", &["E11", "E12", "E13", "E19"]),
     ("tls", &["E14"]),
     // E3118: the client and the operations both report an answer of the wrong kind.
     ("wire", &["E15", "E3118"]),
     ("archive", &["E16"]),
     ("schemas", &["E17"]),
-    ("broker", &["E21", "E22", "E24", "E25"]),
+    ("oidc", &["E27"]),
+    ("broker", &["E21", "E22", "E24", "E25", "E26", "E27"]),
     ("mirror", &["E25"]),
-    ("frontends", &["E21", "E22"]),
+    ("frontends", &["E21", "E22", "E26", "E27"]),
     ("client", &["E31"]),
     // The command line had these errors first, and no code ever changes.
-    ("operations", &["E25", "E32", "E33", "E34"]),
-    ("tools", &["E32", "E33", "E34", "E35"]),
+    ("operations", &["E25", "E26", "E32", "E33", "E34", "E35"]),
+    ("tools", &["E32", "E33", "E34", "E35", "E27"]),
 ];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {

@@ -5,12 +5,13 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 22] = [
+const LAYERS: [(&str, &[&str]); 23] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
     ("archive", &["engine", "wire"]),
     ("schemas", &[]),
+    ("oidc", &[]),
     ("consensus", &["engine", "tls", "wire"]),
     ("state", &["archive", "consensus", "engine", "tls", "wire"]),
     ("node", &["archive", "consensus", "engine", "state", "tls", "wire"]),
@@ -27,6 +28,7 @@ const LAYERS: [(&str, &[&str]); 22] = [
             "kafka-client",
             "mirror",
             "node",
+            "oidc",
             "operations",
             "schemas",
             "state",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidelog_engine::seeded;
 use tidelog_state::groups::Opaque;
-use tidelog_wire::access::Principal;
+use tidelog_wire::access::{Attributes, Principal};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 
@@ -17,6 +17,8 @@ use crate::groups::stored::{ANY, millis, text, text_of};
 
 /// The epoch of a static member that has left and will restart. Its partitions wait for it.
 pub(super) const AWAY: i32 = Heartbeat::LEAVES_FOR_RESTART;
+/// The kind of a stored reader with roles or an address. Only rules that release 0.1 lacks lead to one.
+const WITH_ATTRIBUTES: u8 = 3;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::groups) struct ConsumerMember {
@@ -46,6 +48,17 @@ pub(in crate::groups) struct ConsumerMember {
     pub(in crate::groups) target: BTreeSet<LogId>,
 }
 
+fn decode_reader(from: &mut FieldReader<'_>) -> Result<(Principal, Attributes), MalformedField> {
+    let principal = match from.get::<u8>("reader")? {
+        0 => from.get::<Opaque>("reader").map(|_| Principal::Anonymous)?,
+        1 => Principal::Client(text_of(from.get("reader")?)?),
+        2 => Principal::User(text_of(from.get("reader")?)?),
+        WITH_ATTRIBUTES => return from.get("reader"),
+        _ => return Err(MalformedField { field: "reader", problem: "no kind of principal" }),
+    };
+    Ok((principal, Attributes::default()))
+}
+
 impl ConsumerMember {
     /// A member that has no subscription and no partitions yet.
     pub(super) fn new(instance_id: Option<String>) -> Self {
@@ -59,12 +72,16 @@ impl ConsumerMember {
         out.each(self.names.iter(), ANY, |out, name| {
             out.put(&text(name));
         });
-        let reader = self.pattern.reader.as_ref().map(|reader| match reader {
-            Principal::Anonymous => (0_u8, text("")),
-            Principal::Client(name) => (1, text(name)),
-            Principal::User(name) => (2, text(name)),
-        });
-        out.put(&text(&self.pattern.text)).put(&reader).put(&self.assignor);
+        out.put(&text(&self.pattern.text)).put(&self.pattern.reader.is_some());
+        if let Some(reader @ (principal, attributes)) = &self.pattern.reader {
+            match (principal, *attributes == Attributes::default()) {
+                (Principal::Anonymous, true) => out.put(&(0_u8, text(""))),
+                (Principal::Client(name), true) => out.put(&(1_u8, text(name))),
+                (Principal::User(name), true) => out.put(&(2_u8, text(name))),
+                (Principal::Role(_), true) | (_, false) => out.put(&WITH_ATTRIBUTES).put(reader),
+            };
+        }
+        out.put(&self.assignor);
         out.put(&millis(self.rebalance_timeout)).put(&self.epoch).put(&self.epoch_before);
         out.set(&self.assigned, ANY).set(&self.releasing, ANY).set(&self.target, ANY);
     }
@@ -76,12 +93,6 @@ impl ConsumerMember {
         session: Duration,
         from: &mut FieldReader<'_>,
     ) -> Result<Self, MalformedField> {
-        let reader = |(kind, name): (u8, Opaque)| match kind {
-            0 => Ok(Principal::Anonymous),
-            1 => text_of(name).map(Principal::Client),
-            2 => text_of(name).map(Principal::User),
-            _ => Err(MalformedField { field: "reader", problem: "no kind of principal" }),
-        };
         let mut member = Self {
             instance_id: from.get::<Option<Opaque>>("instance_id")?.map(text_of).transpose()?,
             client_id: text_of(from.get("client_id")?)?,
@@ -89,7 +100,7 @@ impl ConsumerMember {
             names: from.list("names", ANY)?.into_iter().map(text_of).collect::<Result<_, _>>()?,
             pattern: Pattern {
                 text: text_of(from.get("pattern")?)?,
-                reader: from.get::<Option<_>>("reader")?.map(reader).transpose()?,
+                reader: if from.get("reader")? { Some(decode_reader(from)?) } else { None },
             },
             assignor: from.get("assignor")?,
             rebalance_timeout: Duration::from_millis(from.get("rebalance_timeout")?),

@@ -8,9 +8,11 @@
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
 //! | `tasks` | threads and background tasks without progress |
+//! | `tokens` | the keys of the OIDC provider |
 //! | `transactions` | open transactions that hold partitions back |
 //! | `queues` | work queues that cannot go on, have dead letters or have lost jobs |
 //! | `mirrors` | copies that are halted, unproven or behind; sources that were written after a promotion |
+//! | `keys` | missing master keys, records that do not decrypt, stuck changes of keys |
 //! | `zones` | groups that need one zone |
 //! | `balance` | stuck splits and moves, uneven load, drained nodes |
 //!
@@ -25,6 +27,7 @@
 mod balance;
 mod directories;
 mod draft;
+mod keys;
 mod losses;
 mod mirrors;
 mod nodes;
@@ -32,6 +35,7 @@ mod queues;
 mod replicas;
 mod resources;
 mod tasks;
+mod tokens;
 mod transactions;
 mod zones;
 
@@ -52,9 +56,11 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
         replicas::find,
         resources::find,
         tasks::find,
+        tokens::find,
         transactions::find,
         queues::find,
         mirrors::find,
+        keys::find,
         zones::find,
         balance::find,
     ] {

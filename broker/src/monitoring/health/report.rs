@@ -17,7 +17,7 @@ use tidelog_wire::protocol::{
     NodeReport, ReplicaReport,
 };
 
-use super::limit_kinds::{share, stall};
+use super::limit_kinds::{share, stale_keys, stall};
 use crate::cluster::views::group_info;
 use crate::fairness::{InUse, Limit};
 use crate::monitoring::Monitoring;
@@ -113,6 +113,7 @@ impl Monitoring<'_> {
         }));
         all.extend(of_transactions(handle, led));
         all.extend(handle.watchdog().stalls().iter().map(stall));
+        all.extend(self.access().tokens().and_then(|tokens| tokens.stale_keys()).map(stale_keys));
         all
     }
 }

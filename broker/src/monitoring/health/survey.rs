@@ -9,8 +9,8 @@ use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Affected, BalanceConcerns, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence,
-    ReplicaReport,
+    Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, OpenRecords,
+    Presence, ReplicaReport,
 };
 
 use super::mirrors::KnownMirrors;
@@ -37,6 +37,7 @@ pub(super) struct Survey<'a> {
     /// The work queues that are stuck, have dead letters or have lost records.
     pub(super) queues: NodeQueues,
     pub(super) mirrors: KnownMirrors,
+    pub(super) keys: Vec<(NodeId, KeyProblems)>,
     /// The most replicas that a channel of each group has asked for, as far as the cluster has nodes for them.
     pub(super) promised: BTreeMap<GroupId, usize>,
     /// What the leader of the meta group knows about the balance.
@@ -65,6 +66,7 @@ impl<'a> Survey<'a> {
             held,
             queues,
             mirrors: KnownMirrors::default(),
+            keys: Vec::new(),
             promised: promised_voters(catalogue),
             concerns: BalanceConcerns::default(),
             directories,

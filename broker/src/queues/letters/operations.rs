@@ -23,6 +23,7 @@ use tidelog_wire::protocol::{
 use tidelog_wire::records::{Record, Records};
 
 use super::notices::{alone, names, only_notice, reason, report};
+use super::reports;
 use super::writing::bytes_of;
 use crate::error::{BrokerError, not_ready};
 use crate::forwarding::PAYLOAD_BYTES_MAX;
@@ -50,7 +51,11 @@ impl WorkQueues<'_> {
         let count =
             narrow(count.into()).min(if with_reports { REPORTED_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX });
         let mut listed = self.read_queue(place, |queue| listed(queue, from, count))?;
-        let catalogue = self.context.open()?.catalogue();
+        let node = self.context.open()?;
+        for info in &mut listed {
+            info.report = info.report.take().map(|stored| reports::original(node, log, stored));
+        }
+        let catalogue = node.catalogue();
         let may_read = |(log, _): &Letter| {
             catalogue
                 .name_of(log.generation)

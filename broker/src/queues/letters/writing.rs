@@ -24,7 +24,7 @@ use tidelog_engine::seeded;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
-use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::access::Operation;
 use tidelog_wire::batch::{HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -33,6 +33,7 @@ use tidelog_wire::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
 use tidelog_wire::records::Record;
 
 use super::notices::{self, Dead, has_copy, notice, only_notice, original, with_copy, without_value};
+use super::reports;
 use crate::error::BrokerError;
 use crate::forwarding::PAYLOAD_BYTES_MAX;
 use crate::place;
@@ -136,9 +137,7 @@ impl<'a> Origin<'a> {
             .clone()
             .map(|principal| self.queues.context.for_caller(Some(principal), None, None));
         let actor = actor.filter(|_| !seeded!(LettersWithoutRights));
-        let may = |operation, name| {
-            actor.as_ref().is_none_or(|actor| actor.may(operation, ResourceKind::Channel, name))
-        };
+        let may = |operation, name| actor.as_ref().is_none_or(|actor| actor.may_unattended(operation, name));
         let denied = [(Operation::Read, &self.channel.name), (Operation::Write, name)]
             .into_iter()
             .find(|(operation, name)| !may(*operation, name));
@@ -152,9 +151,8 @@ impl<'a> Origin<'a> {
         let limit = self.queues.records().batch_bytes_max(&settings);
         let space = limit.min(PAYLOAD_BYTES_MAX).saturating_sub(HEADER_BYTES);
         // The creator of a channel chooses its limit, too.
-        let may_choose_limit = may(Operation::AlterConfigs, name)
-            || may(Operation::Create, name)
-            || actor.as_ref().is_some_and(|actor| actor.may(Operation::Create, ResourceKind::Cluster, ""));
+        let may_choose_limit =
+            may(Operation::AlterConfigs, name) || actor.as_ref().is_some_and(|actor| actor.may_create(name));
         let alone = if self.needs_copy() && may_choose_limit { BATCH_BYTES_CAP } else { limit };
         Ok(Target { channel, space, space_alone: alone.saturating_sub(HEADER_BYTES) })
     }
@@ -348,7 +346,12 @@ impl<'a> Origin<'a> {
         dead: &Dead,
         copy: Option<Letter>,
     ) -> Result<Option<Record>, String> {
-        let headers = notice(self.group, self.channel, self.log.partition, dead);
+        let node = self.queues.context.attached().map_err(|error| error.to_string())?;
+        if let Some(stored) = &dead.report {
+            Box::pin(reports::confirm_key(node, self.log, stored)).await.map_err(|error| error.to_string())?;
+        }
+        let report = dead.report.clone().map(|stored| reports::original(node, self.log, stored));
+        let headers = notice(self.group, self.channel, self.log.partition, &Dead { report, ..*dead });
         let Some(record) = self.record(pages, dead, copy).await.map_err(|error| error.to_string())? else {
             return Ok(Some(Record {
                 offset: dead.offset,

@@ -155,7 +155,8 @@ impl Merge {
             equals_other: true,
         };
         let (keys, mut output) = (Keys::new(0, 0), Output::new(shared, &header));
-        let rules = Rules { keys: &keys, tombstones: self.reader.compacted().tombstones };
+        let rules =
+            Rules { reader: &self.reader, keys: &keys, tombstones: self.reader.compacted().tombstones };
         output.change()?;
         let mut at = Expected { offset: header.base, chain: header.chain_start };
         while at.offset < offsets.end {

@@ -18,7 +18,7 @@ use crate::log::shared::LogShared;
 use crate::segment::digest::Digest;
 use crate::segment::frame::{COMPACTED, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
-use crate::segment::stored::StoredBatch;
+use crate::segment::stored::BatchFacts;
 use crate::segment::summary::Summary;
 use crate::segment::walk::Walked;
 use crate::segment::{self, LogTag};
@@ -155,7 +155,7 @@ impl Output {
     fn put(&mut self, header: FrameHeader, batch: &Bytes) -> Result<(), LogError> {
         let position = self.summary.end_position;
         let header = header.sealed(position, batch.get(..PREFIX_BYTES).unwrap_or_default());
-        self.summary.take(&Walked { position, header, batch: StoredBatch::decode(batch) });
+        self.summary.take(&Walked { position, header, batch: BatchFacts::decode(batch) });
         self.digest = self.digest.with(&header);
         self.lacks_records |= header.kind == COMPACTED;
         if let FileState::Open { pending, .. } = &mut self.file {

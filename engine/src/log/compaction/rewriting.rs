@@ -5,7 +5,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Offset, ProducerId};
 use tidelog_wire::records::{ControlRecord, Record, RetainError, TransactionEnd, retain};
 
@@ -16,7 +16,9 @@ use super::output::Output;
 use super::replacing::Replaced;
 use super::{CompactionError, CompactionStep};
 use crate::locks::Arc;
+use crate::log::error::ReadError;
 use crate::log::reading::locate::read_failed;
+use crate::log::reading::reader::LogReader;
 use crate::log::shared::LogShared;
 use crate::segment::LogTag;
 use crate::segment::header::FIRST_FRAME;
@@ -25,6 +27,8 @@ use crate::storage::{File, Position};
 
 /// Which records a run removes.
 pub(super) struct Rules<'a> {
+    /// It has the cipher.
+    pub(super) reader: &'a LogReader,
     pub(super) keys: &'a Keys,
     /// Tombstones below this offset are removed.
     pub(super) tombstones: Offset,
@@ -69,25 +73,26 @@ impl Rules<'_> {
     }
 
     /// A batch that `has_sequence` keeps its header for as long as tombstones are kept.
-    fn left_of(&self, bytes: Bytes, role: Role, has_sequence: bool) -> Result<Left, RetainError> {
-        let Ok(stored) = AnyBatch::parse(bytes, BatchLimits::CAP) else { return Ok(Left::All) };
+    fn left_of(&self, bytes: Bytes, role: Role, has_sequence: bool) -> Result<Left, CompactionError> {
+        let Ok(stored) = StoredBatch::parse(bytes, BatchLimits::CAP) else { return Ok(Left::All) };
         let Some(last) = stored.last_offset() else { return Ok(Left::All) };
         if stored.is_control() {
             let end = ControlRecord::of(stored.bytes()).map(|record| record.end);
             let is_old_commit = end == Some(TransactionEnd::Committed) && last < self.tombstones;
             return Ok(if is_old_commit { Left::Nothing } else { Left::All });
         }
+        let plain = self.reader.decrypt(stored.clone())?;
         let settled = match role {
             Role::Outside => None,
-            Role::Ended(TransactionEnd::Committed) => Some(stored.without_transaction()),
-            Role::Ended(TransactionEnd::Aborted) => Some(stored.without_records().without_transaction()),
+            Role::Ended(TransactionEnd::Committed) => Some(plain.without_transaction()),
+            Role::Ended(TransactionEnd::Aborted) => Some(plain.without_records().without_transaction()),
         };
-        let batch = settled.as_ref().unwrap_or(&stored);
+        let batch = settled.as_ref().unwrap_or(&plain);
         let changed = match retain(batch, |record| self.keeps(record)) {
             Ok(changed) => changed,
             // Without a codec, this replica cannot know what the others keep.
             Err(RetainError::Read(error)) if !error.is_codec_missing() => None,
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         let count = changed.as_ref().map_or(batch.count(), AnyBatch::count);
         if count == 0 && (last < self.tombstones || !has_sequence) {
@@ -95,7 +100,9 @@ impl Rules<'_> {
         }
         // Another producer may have compressed it better. A batch above the limit could never be read again.
         let fits = |changed: &AnyBatch| changed.bytes().len() <= BatchLimits::CAP.batch_bytes_max;
-        Ok(changed.filter(fits).or(settled).map_or(Left::All, |changed| Left::Some(changed.bytes().clone())))
+        let Some(changed) = changed.filter(fits).or(settled) else { return Ok(Left::All) };
+        let failed = |source| ReadError::Key { log: self.reader.log(), offset: last, source };
+        Ok(Left::Some(self.reader.cipher().encrypt_again(&stored, changed).map_err(failed)?.into_bytes()))
     }
 }
 

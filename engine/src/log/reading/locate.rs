@@ -16,7 +16,7 @@ use crate::segment::footer::IndexEntry;
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::sealed::load_sealed;
 use crate::segment::state::SegmentState;
-use crate::segment::stored::StoredBatch;
+use crate::segment::stored::BatchFacts;
 use crate::segment::summary::{Summary, entry_for_offset, entry_for_time};
 use crate::segment::walk::{Depth, Step, Walk, Walked};
 use crate::storage::open_files::OpenSegment;
@@ -306,7 +306,7 @@ pub(crate) struct NewerBatches<'a> {
 }
 
 impl NewerBatches<'_> {
-    pub(crate) fn next(&mut self) -> Result<Option<StoredBatch>, ReadError> {
+    pub(crate) fn next(&mut self) -> Result<Option<BatchFacts>, ReadError> {
         let failed = |source| read_failed(self.segment, "find a time in the segment", source);
         loop {
             let Some(walked) = self.walk.next_valid().map_err(failed)? else { return Ok(None) };

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{self, AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::records::Records;
@@ -16,6 +16,7 @@ use super::hints::Hint;
 use super::locate::{Located, read_failed};
 use super::verify::Verified;
 use super::watch::{Subscription, Visible};
+use crate::encryption::{Cipher, KeyError, NoKeys};
 use crate::locks::Arc;
 use crate::log::ReadBatches;
 use crate::log::damage::Hole;
@@ -25,7 +26,7 @@ use crate::log::shared::{LogShared, View};
 use crate::segment;
 use crate::segment::batches::{READ_BYTES_MIN, Span, Taken, read_batches, take_batches};
 use crate::segment::state::SegmentState;
-use crate::segment::stored::StoredBatch;
+use crate::segment::stored::BatchFacts;
 use crate::storage::io_errors::is_refusal;
 use crate::storage::open_files::OpenSegment;
 use crate::storage::{File, Position};
@@ -41,6 +42,7 @@ const CACHED_BYTES_MAX: usize = 64 << 10;
 pub struct LogReader {
     pub(crate) shared: Arc<LogShared>,
     pub(crate) visible: Visible,
+    pub(crate) cipher: Option<Arc<dyn Cipher>>,
 }
 
 impl LogReader {
@@ -53,7 +55,28 @@ impl LogReader {
     /// Returns a reader of the same log with another visible end.
     #[must_use]
     pub fn seeing(&self, visible: Visible) -> Self {
-        Self { shared: Arc::clone(&self.shared), visible }
+        Self { visible, ..self.clone() }
+    }
+
+    /// The same reader with the keys of its channel. Searches by time and compaction need them for encrypted batches. Reads
+    /// still return stored bytes.
+    #[must_use]
+    pub fn with_cipher(self, cipher: Arc<dyn Cipher>) -> Self {
+        Self { cipher: Some(cipher), ..self }
+    }
+
+    /// The keys from [`LogReader::with_cipher`], or none.
+    #[must_use]
+    pub fn cipher(&self) -> &dyn Cipher {
+        match &self.cipher {
+            Some(cipher) => &**cipher,
+            None => &NoKeys,
+        }
+    }
+
+    pub(crate) fn decrypt(&self, stored: batch::StoredBatch) -> Result<AnyBatch, ReadError> {
+        let offset = stored.base_offset().unwrap_or_default();
+        self.cipher().decrypt(stored).map_err(|source| ReadError::Key { log: self.log(), offset, source })
     }
 
     /// Oldest offset that is kept.
@@ -617,13 +640,13 @@ impl LogReader {
 //
 // Damaged batches are skipped; reading them returns an error. For a batch that verifies but cannot
 // be decoded, the result is its first offset, so that a reader that continues from there misses no
-// record.
+// record. A batch that cannot be decrypted fails the search.
 impl LogReader {
     /// Returns the offset and the timestamp of the first record at or after `time`. `None` if every
     /// visible record is older. If timestamps are out of order, later records may be older again.
     ///
     /// # Errors
-    /// [`ReadError::Io`]; [`ReadError::Removed`] and [`ReadError::Reopened`] as for a read.
+    /// [`ReadError::Io`], [`ReadError::Key`]; [`ReadError::Removed`] and [`ReadError::Reopened`] as for a read.
     pub fn offset_at_time(&self, time: TimestampMs) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
         let (mut at, end) = (self.start(), self.end());
         // Handles one segment at a time: a log may have very many, and its writer waits while the
@@ -696,7 +719,7 @@ impl LogReader {
     /// The first record of a batch, from offset `from` on, that is at or after the requested time.
     fn first_record(
         &self,
-        stored: &StoredBatch,
+        stored: &BatchFacts,
         from: Offset,
         time: TimestampMs,
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
@@ -705,29 +728,32 @@ impl LogReader {
             read => read?,
         };
         let Some(bytes) = read.batches.into_iter().next() else { return Ok(None) };
-        Ok(first_at_time(bytes, from, time, stored.max_timestamp))
+        first_at_time(bytes, self.cipher(), from, time, stored.max_timestamp)
+            .map_err(|source| ReadError::Key { log: self.log(), offset: stored.base_offset, source })
     }
 }
 
 /// The first record of a batch, from offset `from` on, that is at or after `time`. If the batch cannot be
 /// decoded: `from`, with the largest timestamp of the batch.
 pub(crate) fn first_at_time(
-    batch: Bytes,
+    bytes: Bytes,
+    cipher: &dyn Cipher,
     from: Offset,
     time: TimestampMs,
     max_timestamp: TimestampMs,
-) -> Option<(Offset, TimestampMs)> {
-    let as_a_whole = Some((from, max_timestamp));
-    let Ok(batch) = AnyBatch::parse(batch, BatchLimits::CAP) else { return as_a_whole };
+) -> Result<Option<(Offset, TimestampMs)>, KeyError> {
+    let as_a_whole = Ok(Some((from, max_timestamp)));
+    let Ok(stored) = batch::StoredBatch::parse(bytes, BatchLimits::CAP) else { return as_a_whole };
+    let batch = cipher.decrypt(stored)?;
     let Ok(records) = Records::of(&batch) else { return as_a_whole };
     for record in records {
         match record {
             Ok(record) if record.timestamp >= time && record.offset >= from => {
-                return Some((record.offset, record.timestamp));
+                return Ok(Some((record.offset, record.timestamp)));
             }
             Ok(_) => {}
             Err(_) => return as_a_whole,
         }
     }
-    None
+    Ok(None)
 }

@@ -198,7 +198,7 @@ impl LogWriter {
     /// Marks the ranges that a checkpoint lists as damaged, except for those that can be read now.
     /// They may have been repaired meanwhile. Also marks a header again that is still damaged.
     pub fn restore_damage(&self, ranges: &[Range<Offset>]) {
-        let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended };
+        let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended, cipher: None };
         for range in ranges {
             // The reads below check the headers of sealed segments, but not that of the active one.
             let last = self.shared.view().segment_for(Offset(range.end.get().saturating_sub(1)));

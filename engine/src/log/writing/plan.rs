@@ -9,7 +9,7 @@ use crate::log::{AppendStamp, Appended};
 use crate::segment::frame::{
     APPENDED, COMPACTED, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES, chain_after,
 };
-use crate::segment::stored::StoredBatch;
+use crate::segment::stored::BatchFacts;
 use crate::segment::{FORMAT, LogTag};
 use crate::storage::Position;
 use crate::transactions::TransactionStep;
@@ -26,7 +26,7 @@ pub(crate) struct Planned {
     pub(crate) head: [u8; HEAD_BYTES],
     /// The rest of the batch, shared with the received buffer.
     pub(crate) rest: Bytes,
-    pub(crate) batch: StoredBatch,
+    pub(crate) batch: BatchFacts,
     pub(crate) appended: Appended,
     pub(crate) step: Option<TransactionStep>,
 }
@@ -85,10 +85,10 @@ pub(crate) fn frame(place: &WritePoint, batch: &Batch, stamp: &AppendStamp) -> P
     let (frame, stamped) = head.split_at_mut(FRAME_HEADER_BYTES);
     frame.copy_from_slice(&header.encode());
     stamped.copy_from_slice(&prefix);
-    let stored = StoredBatch {
+    let stored = BatchFacts {
         base_offset: place.end,
         leader_epoch: stamp.leader_epoch,
-        ..StoredBatch::of(batch.header())
+        ..BatchFacts::of(batch.header())
     };
     let appended = Appended { base_offset: place.end, last_offset: stored.last(), chain, append_time };
     let step = TransactionStep::of(batch.header(), batch.bytes());

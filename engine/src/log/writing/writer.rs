@@ -230,7 +230,7 @@ impl LogWriter {
             Mode::Consensus => Visible::Appended,
             Mode::Embedded => Visible::Durable,
         };
-        LogReader { shared: Arc::clone(&self.shared), visible }
+        LogReader { shared: Arc::clone(&self.shared), visible, cipher: None }
     }
 
     /// Number of frames of an earlier run that have not been compared yet.

@@ -225,6 +225,7 @@ impl Log<'_> {
                     | Why::Unreadable { .. }
                     | Why::Footer(_)
                     | Why::Identity { .. }
+                    | Why::KeyFile
                     | Why::FramesBehind { .. }
                     | Why::CopyGoesOn { .. }
                     | Why::MayBeAcknowledged

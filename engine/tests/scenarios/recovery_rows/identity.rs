@@ -100,10 +100,10 @@ pub(super) fn identity_both_bad() -> Rows {
 pub(super) fn identity_newer() -> Rows {
     let disk = started();
     rewrite(&disk, &copy("a"), |bytes| {
-        bytes[12] = 2;
+        bytes[12] = 9;
         let crc = crc32c::crc32c(&bytes[12..]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     });
-    assert!(matches!(refuses(&disk), IdentityError::UnknownFormat { found: 2, .. }));
+    assert!(matches!(refuses(&disk), IdentityError::UnknownFormat { found: 9, .. }));
     Rows::from(["identity_newer"])
 }

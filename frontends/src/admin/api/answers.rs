@@ -248,7 +248,10 @@ pub(super) struct Users {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Permissions {
+    /// The rules that allow.
     pub(super) permissions: Vec<Permission>,
+    /// The rules that deny. Each wins over all that allow.
+    pub(super) denials: Vec<Permission>,
 }
 
 #[derive(Serialize, JsonSchema)]

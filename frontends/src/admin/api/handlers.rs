@@ -11,7 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use tidelog_broker::{Broker, BrokerError, Isolation};
 use tidelog_operations::reset_offsets::{Reset, ResetTo};
-use tidelog_wire::access::{Acl, Operation, ResourceKind};
+use tidelog_wire::access::{Acl, Effect, Operation, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::protocol::{
@@ -419,26 +419,42 @@ pub(super) async fn remove_user(call: Call) -> Answered {
 }
 
 pub(super) async fn list_permissions(call: Call) -> Answered {
-    let rule = |Acl { principal, resource, operations }| Permission {
-        principal: principal.to_string(),
-        operations: operations.into_iter().map(|operation| operation.name().to_owned()).collect(),
-        resource: resource.to_string(),
-    };
-    let permissions = operations::permissions(&call.caller).await?.into_iter().map(rule).collect();
-    Ok(shown(answers::Permissions { permissions }))
+    let mut all = answers::Permissions { permissions: Vec::new(), denials: Vec::new() };
+    for Acl { principal, resource, operations, effect, from } in operations::permissions(&call.caller).await?
+    {
+        let list = if effect == Effect::Allow { &mut all.permissions } else { &mut all.denials };
+        list.push(Permission {
+            principal: principal.to_string(),
+            operations: operations.into_iter().map(|operation| operation.name().to_owned()).collect(),
+            resource: resource.to_string(),
+            from: from.map(|range| range.to_string()),
+        });
+    }
+    Ok(shown(all))
 }
 
 pub(super) async fn allow(call: Call) -> Answered {
-    operations::allow(&call.caller, rule(call.body()?)?).await.map(done)
+    operations::add_rule(&call.caller, rule(Effect::Allow, call.body()?)?).await.map(done)
 }
 
 pub(super) async fn withdraw(call: Call) -> Answered {
-    operations::withdraw(&call.caller, rule(call.body()?)?).await.map(done)
+    operations::withdraw(&call.caller, rule(Effect::Allow, call.body()?)?).await.map(done)
 }
 
-fn rule(Permission { principal, operations: names, resource }: Permission) -> Result<Acl, Problem> {
+pub(super) async fn deny(call: Call) -> Answered {
+    operations::add_rule(&call.caller, rule(Effect::Deny, call.body()?)?).await.map(done)
+}
+
+pub(super) async fn lift_denial(call: Call) -> Answered {
+    operations::withdraw(&call.caller, rule(Effect::Deny, call.body()?)?).await.map(done)
+}
+
+fn rule(
+    effect: Effect,
+    Permission { principal, operations: names, resource, from }: Permission,
+) -> Result<Acl, Problem> {
     let names = if names.iter().any(|name| name == "all") { "all".to_owned() } else { names.join(",") };
-    operations::parse_rule(&principal, &names, &resource)
+    operations::parse_rule(effect, &principal, &names, &resource, from.as_deref())
 }
 
 pub(super) async fn list_quotas(call: Call) -> Answered {

@@ -45,6 +45,7 @@ pub(super) fn document(state: &AdminState) -> Value {
             },
             "securitySchemes": {
                 "basic": { "type": "http", "scheme": "basic", "description": "A user of the cluster." },
+                "bearer": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT", "description": "A token of the provider in oidc.issuer." },
                 "session": { "type": "apiKey", "in": "cookie", "name": &*state.cookie, "description": "From POST /v1/session." },
             },
         },
@@ -74,10 +75,10 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
     let security = match (route.needs, without_login) {
         (Needs::Nothing, _) => json!([]),
         (_, WithoutLogin::Anonymous) | (Needs::Viewing, WithoutLogin::View) => {
-            json!([{ "basic": [] }, { "session": [] }, {}])
+            json!([{ "basic": [] }, { "bearer": [] }, { "session": [] }, {}])
         }
         (_, WithoutLogin::Nothing) | (Needs::Acting, WithoutLogin::View) => {
-            json!([{ "basic": [] }, { "session": [] }])
+            json!([{ "basic": [] }, { "bearer": [] }, { "session": [] }])
         }
     };
     let mut operation = json!({

@@ -268,12 +268,15 @@ pub(super) struct Password {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(super) struct Permission {
-    /// `user:NAME`, `client:NAME` or `anonymous`. `*` at the end stands for any rest.
+    /// `user:NAME`, `role:NAME`, `client:NAME` or `anonymous`. `*` at the end stands for any rest.
     pub(super) principal: String,
     #[schemars(extend("items" = { "type": "string", "enum": operation_names() }))]
     pub(super) operations: Vec<String>,
     /// `channel:NAME`, `group:NAME`, `transaction:NAME` or `cluster`. `*` at the end stands for any rest.
     pub(super) resource: String,
+    /// The rule holds only for clients at this IP address, or in a network such as `10.0.0.0/8`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) from: Option<String>,
 }
 
 fn operation_names() -> Vec<&'static str> {

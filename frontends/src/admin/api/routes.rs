@@ -357,6 +357,10 @@ pub(crate) const ROUTES: &[Route] = routes! {
     POST "/v1/permissions/allow", Acting => Call(allow) { body: Some(of::<requests::Permission>()) }
     /// Takes operations away from a principal.
     POST "/v1/permissions/withdraw", Acting => Call(withdraw) { body: Some(of::<requests::Permission>()) }
+    /// Denies a principal operations on a resource, whatever other rules allow.
+    POST "/v1/permissions/deny", Acting => Call(deny) { body: Some(of::<requests::Permission>()) }
+    /// Takes operations out of a denial.
+    POST "/v1/permissions/lift", Acting => Call(lift_denial) { body: Some(of::<requests::Permission>()) }
     /// All quotas.
     GET "/v1/quotas", Acting => Call(list_quotas) { answers: &[(200, json::<answers::Quotas>())] }
     /// Sets the quota of a user, a client id or both. A rate that is missing is removed.

@@ -10,7 +10,7 @@ use super::{contents, text};
 use crate::admin::operations;
 
 /// The value of `done` after a change, and what the next page says. A link cannot choose the words.
-const DONE: [(&str, &str); 18] = [
+const DONE: [(&str, &str); 20] = [
     ("created", "The channel is created."),
     ("configured", "The channel is changed."),
     ("deleted", "The channel is deleted."),
@@ -26,6 +26,8 @@ const DONE: [(&str, &str); 18] = [
     ("user-set", "The user has the new password."),
     ("user-removed", "The user is removed."),
     ("allowed", "The permission is added."),
+    ("denied", "The denial is added."),
+    ("lifted", "The denial is lifted."),
     ("withdrawn", "The permission is withdrawn."),
     ("quota-set", "The quota is set."),
     ("quota-removed", "The quota is removed."),

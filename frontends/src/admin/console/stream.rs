@@ -7,7 +7,7 @@
 //! | `rows`, `cursor` | new records of a live tail, and where it continues after a reconnection |
 //!
 //! 1. The verdict and the page are rendered independently, so a slow page never delays the verdict.
-//! 2. Streams with the same user and address share one feed, which is rendered once for all of them.
+//! 2. Streams of one page with the same user, roles and IP address share one feed, which is rendered once for all of them.
 //! 3. A page that takes long is rendered less often. All such pages together get about 1 % of a core.
 //!
 //! Not here: the limit of streams, and their end after a logout or at a stop (`guard`), or if the reader is too
@@ -26,6 +26,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use tidelog_wire::access::Attributes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
@@ -45,8 +46,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 type Regions = Vec<(&'static str, Arc<str>)>;
 /// The regions that were rendered last, and until when they are reused.
 type Feed = tokio::sync::Mutex<Option<(Instant, Regions)>>;
-/// The user, and what is rendered.
-type FeedKey = (Option<String>, String);
+/// The user with roles and address, and what is rendered.
+type FeedKey = (Option<String>, Attributes, String);
 
 /// The streams of a node.
 pub(super) struct Feeds {
@@ -125,7 +126,7 @@ impl Stream {
     }
 
     fn feed(&self, what: String) -> Arc<Feed> {
-        self.feeds.join((self.visit.caller.name().map(str::to_owned), what))
+        self.feeds.join((self.visit.caller.name().map(str::to_owned), self.visit.caller.attributes(), what))
     }
 
     async fn follow_verdict(&self) -> Result<Infallible, Gone> {

@@ -2,7 +2,7 @@
 
 use tidelog_broker::{Broker, Principal};
 use tidelog_tls::scram;
-use tidelog_wire::access::{Acl, InvalidAccess, Operation};
+use tidelog_wire::access::{Acl, Effect, InvalidAccess, Operation};
 use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 
 use super::call;
@@ -53,25 +53,33 @@ pub(crate) async fn permissions(caller: &HttpCaller) -> Result<Vec<Acl>, Problem
 }
 
 /// Reads a rule from texts as in `tidelog acl add`: `user:alice`, `read,write`, `channel:orders-*`.
-pub(crate) fn parse_rule(principal: &str, operations: &str, resource: &str) -> Result<Acl, Problem> {
+pub(crate) fn parse_rule(
+    effect: Effect,
+    principal: &str,
+    operations: &str,
+    resource: &str,
+    from: Option<&str>,
+) -> Result<Acl, Problem> {
     let wrong = |field: &str, error: InvalidAccess| Problem::malformed(format!("{field}: {error}"));
     Ok(Acl {
         principal: principal.parse().map_err(|error| wrong("principal", error))?,
         operations: Operation::parse_list(operations).map_err(|error| wrong("operations", error))?,
         resource: resource.parse().map_err(|error| wrong("resource", error))?,
+        effect,
+        from: from.map(str::parse).transpose().map_err(|error| wrong("from", error))?,
     })
 }
 
-/// Allows a principal operations, in addition to what it may do already.
-pub(crate) async fn allow(caller: &HttpCaller, rule: Acl) -> Result<(), Problem> {
+/// Adds operations to a rule, which allows or denies them.
+pub(crate) async fn add_rule(caller: &HttpCaller, rule: Acl) -> Result<(), Problem> {
     access(&*caller.acting()?, AccessRequest::Allow(rule)).await.map(drop)
 }
 
-/// Takes operations away from a rule. Fails if there is no rule for this principal and resource.
+/// Takes operations away from a rule. Fails if there is no such rule.
 pub(crate) async fn withdraw(caller: &HttpCaller, rule: Acl) -> Result<(), Problem> {
-    let is_same = |known: &Acl| known.principal == rule.principal && known.resource == rule.resource;
+    let is_same = |known: &Acl| known.key() == rule.key();
     if !permissions(caller).await?.iter().any(is_same) {
-        return Err(Problem::missing(format!("rule for {} on {}", rule.principal, rule.resource)));
+        return Err(Problem::missing(rule.key().to_string()));
     }
     access(&*caller.acting()?, AccessRequest::Withdraw(rule)).await.map(drop)
 }

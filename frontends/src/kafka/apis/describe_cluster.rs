@@ -4,6 +4,7 @@ use tidelog_wire::kafka::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse, ErrorCode, NodeEndpoint,
 };
 
+use super::authorized;
 use crate::kafka::brokers::{controller, serving};
 use crate::kafka::connection::Client;
 use crate::kafka::errors::refusal;
@@ -36,6 +37,10 @@ pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> Descr
                 ..DescribeClusterBroker::default()
             })
             .collect(),
+        cluster_authorized_operations: authorized::on_cluster(
+            broker,
+            request.include_cluster_authorized_operations,
+        ),
         ..DescribeClusterResponse::default()
     }
 }

@@ -36,6 +36,8 @@ pub(super) async fn answer(
     let asked = MetadataRequest {
         topics: (!is_all).then(|| topics.collect()),
         allow_auto_topic_creation: false,
+        // This request has no flag for them.
+        include_topic_authorized_operations: true,
         ..Default::default()
     };
     let found = metadata::answer(client, METADATA_VERSION, asked).await;
@@ -61,7 +63,10 @@ fn page(
 ) -> DescribeTopicPartitionsResponse {
     topics.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     let (mut page, mut left) = (DescribeTopicPartitionsResponse::default(), limit);
-    for MetadataResponseTopic { error_code, name, topic_id, partitions, .. } in topics {
+    for MetadataResponseTopic {
+        error_code, name, topic_id, partitions, topic_authorized_operations, ..
+    } in topics
+    {
         let Some(name) = name.filter(|name| *name >= from.topic_name) else { continue };
         let first = if name == from.topic_name { from.partition_index } else { 0 };
         let mut rest = partitions.into_iter().skip_while(|partition| partition.partition_index < first);
@@ -72,7 +77,14 @@ fn page(
             next.map(|partition_index| PartitionCursor { topic_name: name.clone(), partition_index });
         if next.is_none() || !partitions.is_empty() {
             let name = Some(name);
-            page.topics.push(DescribedTopic { error_code, name, topic_id, partitions, ..Default::default() });
+            page.topics.push(DescribedTopic {
+                error_code,
+                name,
+                topic_id,
+                partitions,
+                topic_authorized_operations,
+                ..Default::default()
+            });
         }
         if next.is_some() {
             break;

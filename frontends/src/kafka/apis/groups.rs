@@ -39,9 +39,9 @@ super::answers! {
                 let failed = |error_code| OffsetDeleteResponse { error_code, ..Default::default() };
                 groups.delete_offsets(asked).await.unwrap_or_else(failed)
             },
-            DescribeGroups(asked) => describe_groups::answer(groups, version, asked).await,
+            DescribeGroups(asked) => describe_groups::answer(broker, version, asked).await,
             ConsumerGroupHeartbeat(asked) => groups.consumer_heartbeat(asked, client).await,
-            ConsumerGroupDescribe(asked) => consumer_group_describe::answer(groups, asked).await,
+            ConsumerGroupDescribe(asked) => consumer_group_describe::answer(broker, asked).await,
             ListGroups(asked) => list_groups::answer(broker, &asked),
             DeleteGroups(asked) => delete_groups::answer(broker, asked).await,
         }

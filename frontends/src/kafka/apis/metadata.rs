@@ -12,10 +12,11 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, NodeId};
 use tidelog_wire::kafka::{
     ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
-    MetadataResponsePartition, MetadataResponseTopic, NodeEndpoint, bindings,
+    MetadataResponsePartition, MetadataResponseTopic, NodeEndpoint,
 };
 use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel, PartitionInfo};
 
+use super::authorized;
 use crate::kafka::brokers::{controller, serving};
 use crate::kafka::connection::Client;
 use crate::kafka::{KafkaSettings, errors};
@@ -65,7 +66,8 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
     };
     if request.include_topic_authorized_operations {
         for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::NONE) {
-            topic.topic_authorized_operations = authorized(broker, topic.name.as_deref().unwrap_or_default());
+            topic.topic_authorized_operations =
+                authorized::on_topic(broker, topic.name.as_deref().unwrap_or_default());
         }
     }
     MetadataResponse {
@@ -81,15 +83,12 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
             })
             .collect(),
         topics,
+        cluster_authorized_operations: authorized::on_cluster(
+            broker,
+            request.include_cluster_authorized_operations,
+        ),
         ..MetadataResponse::default()
     }
-}
-
-/// One bit for each operation that the client may do with a topic.
-fn authorized(broker: &Broker, name: &str) -> i32 {
-    let allowed =
-        Operation::ALL.into_iter().filter(|operation| broker.may(*operation, ResourceKind::Channel, name));
-    allowed.fold(0, |bits, operation| bits | (1 << bindings::number(operation)))
 }
 
 /// Replaces the errors after which a client gives up, or forgets the topic.

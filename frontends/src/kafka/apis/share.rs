@@ -12,6 +12,7 @@ use tidelog_wire::kafka::{
     ShareGroupDescribeResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
 
+use super::authorized;
 use crate::kafka::connection::Client;
 use crate::kafka::errors::{Refused, of_share_group, refusal};
 
@@ -70,6 +71,11 @@ async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareG
             Ok(members) => {
                 let epoch = members.iter().map(|member| member.member_epoch).max().unwrap_or(0);
                 DescribedShareGroup {
+                    authorized_operations: authorized::on_group(
+                        broker,
+                        &group_id,
+                        request.include_authorized_operations,
+                    ),
                     group_id,
                     group_state: if members.is_empty() { "Empty" } else { "Stable" }.to_owned(),
                     group_epoch: epoch,

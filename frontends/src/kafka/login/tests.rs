@@ -107,11 +107,11 @@ async fn an_unknown_user_gets_the_challenge_of_a_known_one() {
 #[tokio::test]
 async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
     let users = users();
-    let offered = Mechanism::offered(Security::SaslPlaintext, false);
+    let offered = Mechanism::offered(Security::SaslPlaintext, false, true);
     let names: Vec<&str> = offered.iter().map(|mechanism| mechanism.name()).collect();
     assert_eq!(names, ["SCRAM-SHA-256", "SCRAM-SHA-512"], "nobody may send a password in the open");
-    assert_eq!(Mechanism::offered(Security::SaslPlaintext, true).len(), 3);
-    assert_eq!(Mechanism::offered(Security::SaslTls, false).len(), 3);
+    assert_eq!(Mechanism::offered(Security::SaslPlaintext, true, false).len(), 3);
+    assert_eq!(Mechanism::offered(Security::SaslTls, false, true).len(), 4);
 
     let ask = |login: &Login, version, name: &str| {
         let request = SaslHandshakeRequest { mechanism: name.to_owned() };

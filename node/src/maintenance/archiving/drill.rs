@@ -2,6 +2,7 @@
 //!
 //! 1. It chooses an archived segment of a log that this node leads, also one that the nodes no longer have.
 //! 2. It downloads the segment into a folder of its own. That verifies every byte, and the chain at both ends.
+//!    It decrypts each encrypted batch with the key files of the archive.
 //! 3. It compares the chain at the end with the one that the running log has there. If only the archive has
 //!    the segment, the chains of its successors lead to the running log.
 //! 4. It deletes the copy, and shows how long the archived records of these logs would take at this speed.
@@ -21,11 +22,12 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
 use tidelog_engine::log::LogError;
+use tidelog_engine::storage::OpenMode;
 use tidelog_state::cluster::events::{FailedDrill, Topic};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 use tidelog_wire::protocol::{Drill, EventKind};
 
-use super::Archiving;
+use super::{Archiving, keys};
 use crate::maintenance::scheduler::Led;
 use crate::runtime::ReplicaError;
 
@@ -73,15 +75,16 @@ impl Archiving {
 
     /// Carries out a drill if one is due.
     pub(super) async fn drill_if_due(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
+        if self.node.archive_state(|state| std::mem::take(&mut state.repeats_drills)) == Some(true) {
+            self.repeat_failed_drills().await?;
+        }
         let Some(every) = self.config.drill_every else { return Ok(()) };
         let now = self.node.clock().now();
         let due = *self.drill_at.get_or_insert(now.saturating_add(FIRST_AFTER.min(every)));
         if now < due {
             return Ok(());
         }
-        for (log, failed) in self.node.failed_drills() {
-            self.drill_again(log, &failed).await?;
-        }
+        self.repeat_failed_drills().await?;
         let choice = u64::try_from(now.as_millis()).unwrap_or(0) ^ self.node.identity().node.get();
         let (mut segments, mut all) = (Vec::new(), 0_u64);
         for Led { log, term, .. } in led.iter().copied() {
@@ -120,10 +123,18 @@ impl Archiving {
             Err(error) => {
                 self.fail(log, base..end, &error);
                 self.drill_at = Some(now.saturating_add(every));
+                keys::store_of_channel(&self.node, &self.archive, log.generation).await?;
                 self.uploader.secure(log, base, Check::Contents).await?;
             }
         }
         self.drill_at = Some(now.saturating_add(every));
+        Ok(())
+    }
+
+    async fn repeat_failed_drills(&self) -> Result<(), ReplicaError> {
+        for (log, failed) in self.node.failed_drills() {
+            self.drill_again(log, &failed).await?;
+        }
         Ok(())
     }
 
@@ -209,7 +220,11 @@ impl Archiving {
             storage.create_dir(&folder).map_err(|source| disk(&folder, "create", source))?;
             let path = folder.join("segment");
             download(&archive, &manifest, storage.as_ref(), &path).await?;
+            let file = storage.open(&path, OpenMode::Read).map_err(|source| disk(&path, "open", source))?;
+            let readable = keys::check_readable(&node, &archive, &manifest.file(), file.as_ref()).await;
+            drop(file);
             storage.remove(&path).map_err(|source| disk(&path, "remove", source))?;
+            readable?;
             // The log may start behind the segment, or may have been removed.
             let found = reader.and_then(|reader| reader.chain_at(segment.end).ok());
             match found {

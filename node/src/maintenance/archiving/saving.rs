@@ -17,11 +17,11 @@
 //! created meanwhile has no record that was acknowledged before. It:
 //! 1. takes its checkpoint in the same way,
 //! 2. reads the checkpoints of the data groups from the store, and checks that the store lists their segments,
-//! 3. stores its checkpoint, and then the manifest. Only now the backup exists.
+//! 3. reads the key files of its channels back, stores its checkpoint, and then the manifest. Only now the backup exists.
 //!
 //! The step repeats whatever may succeed later, for as long as its tool asks (`super::backups`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -34,15 +34,17 @@ use tidelog_state::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
 use tidelog_state::cluster::GROUPS_MAX;
 use tidelog_state::cluster::events::{Topic, quoted};
 use tidelog_state::command::Command;
+use tidelog_state::keys::PASSWORDS;
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::watch;
 
+use super::keys;
 use super::uploading::Uploader;
 use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
 use crate::mutex::locked;
-use crate::runtime::ReplicaError;
+use crate::runtime::{ReplicaError, keys_in};
 
 /// Pause before the second attempt. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(10);
@@ -259,9 +261,7 @@ impl Saving {
                 let failed = node.catalogue().failed_drill(log).map(|drill| drill.time);
                 self.retry(|| self.save_log(&state, log, &at, end)).await?;
                 if let Some(failed) = failed.filter(|_| self.step.reads_back) {
-                    let (name, of) = (quoted(&self.step.name), node.describe_log(log));
-                    let text = format!("backup {name} read back {of}, whose restore drill had failed");
-                    node.note(Topic::Verified { log, failed }, &text);
+                    self.retry(|| self.note_read_back(log, failed)).await?;
                 }
             }
             Ok::<(), Setback>(())
@@ -276,6 +276,20 @@ impl Saving {
         .await?;
         self.retry(|| self.check_kept(&state, at.term)).await?;
         Ok(BackupProgress::Saved { term: at.term, index: at.index })
+    }
+
+    /// Clears the drill of `log` that has `failed` at this time. A backup decrypts nothing, so an encrypted log gets a new drill.
+    async fn note_read_back(&self, log: LogId, failed: TimestampMs) -> Result<(), Setback> {
+        let Uploader { node, archive, archived, .. } = &self.uploader;
+        if keys::store_of_channel(node, archive, log.generation).await?.is_empty() {
+            let (name, of) = (quoted(&self.step.name), node.describe_log(log));
+            let text = format!("backup {name} read back {of}, whose restore drill had failed");
+            node.note(Topic::Verified { log, failed }, &text);
+        } else {
+            node.archive_state(|state| state.repeats_drills = true);
+            archived.ask();
+        }
+        Ok(())
     }
 
     /// Checks that `state` and the catalogue have each split that this node has applied.
@@ -531,6 +545,10 @@ async fn complete(
             return Err(Setback::Vanished { what });
         }
     }
+    let saved: BTreeSet<_> = logs.iter().map(|log| log.log.generation).chain([PASSWORDS]).collect();
+    let mut keys = state.catalogue.as_ref().map(keys_in).unwrap_or_default();
+    keys.retain(|(generation, _)| saved.contains(generation));
+    archive.isolating().store_keys(&keys).await?;
     let checkpoints =
         std::iter::once((GroupId::META, at.term, at.index)).chain(step.saved.iter().copied()).collect();
     let backup = Backup {

@@ -24,6 +24,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::watch;
 
 use super::archived_logs::{ArchivedLogs, Copied};
+use super::keys;
 use crate::runtime::{ArchiveConfig, NodeHandle, ReplicaError};
 
 /// Segments that one node copies or reads back at the same time. Each needs about 32 MiB of memory.
@@ -253,6 +254,7 @@ impl Uploader {
         if file.digest.is_some() && base < goal.tombstones && needed < goal.tombstones {
             return Ok(Inspected::OlderFirst(goal.tombstones));
         }
+        Box::pin(keys::store_of_segment(&self.node, &self.archive, &file, bytes.as_ref())).await?;
         if let Some(replaced) = &replaced {
             self.archive.keep_replaced(replaced).await?;
         }

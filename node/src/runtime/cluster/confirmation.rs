@@ -13,6 +13,7 @@
 //! needs no confirmation after that, because no other node can change its catalogue.
 //!
 //! A node whose apply hangs is cut off too, also while its catalogue is current. It can acknowledge nothing.
+//! The same holds for a node that lacks the master key of the cluster.
 //!
 //! A node that is cut off transfers its leadership from this task, because the membership task may wait for apply.
 //!
@@ -111,7 +112,7 @@ impl NodeHandle {
     }
 
     fn note_confirmation(&self, at: Duration) {
-        if self.is_registered(&self.catalogue()) {
+        if self.is_registered(&self.catalogue()) && !self.keyring().lacks_current_master() {
             let before = self.shared.confirmed.at().unwrap_or_default();
             self.shared.peer_views.restart_absences_after_gap(before, at);
             self.shared.confirmed.raise(at);

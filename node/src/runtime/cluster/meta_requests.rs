@@ -271,6 +271,7 @@ impl AskSource for Answers {
                 Question::Content(groups) => {
                     return Ok(Opaque(node.catalogue().content_of(&groups).into()).to_bytes());
                 }
+                Question::Keys => return Ok(node.keyring().report().to_bytes()),
                 Question::DamagedGroups => return Ok(node.damaged_groups().to_bytes()),
                 Question::IsRetired => {
                     return Ok(node.catalogue().is_retired(peer.hello.incarnation).to_bytes());

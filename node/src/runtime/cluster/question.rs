@@ -4,7 +4,7 @@
 //!
 //! Not here: the answers (`super::meta_requests`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -20,6 +20,7 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::member_state::{BrokerService, LISTED_MAX};
 use crate::entry_repair::copies::CopyRequest;
+use crate::keys::KeyReport;
 use crate::mutex::locked;
 use crate::runtime::handle::NodeHandle;
 
@@ -88,6 +89,8 @@ encode_enum! {
         19 = Load,
         /// Which groups do you lead? The answer is `LedGroups`. Release 0.1 does not know this question.
         20 = LedGroups,
+        /// Which master keys do you have and need? The answer is a `KeyReport`. Release 0.1 does not know this question.
+        21 = Keys,
     }
 }
 
@@ -126,6 +129,20 @@ impl NodeHandle {
             Some(service) => service(request).await,
             None => Bytes::new(),
         }
+    }
+
+    /// The answers to [`Question::Keys`] that arrive `within` this time, up to one that `suffices`.
+    pub(crate) async fn key_reports(
+        &self,
+        within: Duration,
+        suffices: fn(&KeyReport) -> bool,
+    ) -> BTreeMap<NodeId, KeyReport> {
+        let mut reports = BTreeMap::new();
+        let asked = self.ask_peers(Question::Keys, |peer, report: KeyReport| {
+            suffices(reports.entry(peer).or_insert(report)).then_some(())
+        });
+        self.shared.executor.timeout(within, asked).await.unwrap_or_default();
+        reports
     }
 
     /// Asks one node. `None` without a valid answer `within` this time.

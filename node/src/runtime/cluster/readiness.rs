@@ -114,6 +114,7 @@ impl NodeHandle {
         // A client that connects after this answer must not find a node that is cut off.
         let serves = async {
             self.apply_hangs().is_none()
+                && !self.keyring().lacks_current_master()
                 && (self.confirmation() != Confirmation::Missing
                     || self.confirm_catalogue(CATCH_UP_MAX).await)
         };

@@ -177,6 +177,10 @@ impl Registration {
 
     /// Sends `command` to the leader, unless it would retire a directory that a group needs.
     async fn send(&self, command: MetaCommand) -> Result<ForwardOutcome, NotRegistered> {
+        if matches!(command, MetaCommand::JoinNode(_)) {
+            let checked = self.node.keyring().check_join().await;
+            checked.map_err(|error| NotRegistered::Refused { reason: error.to_string() })?;
+        }
         if matches!(command, MetaCommand::JoinNode(_)) && self.start != Start::Join {
             self.node.check_replacement().await?;
         }

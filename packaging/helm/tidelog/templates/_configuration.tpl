@@ -33,6 +33,20 @@ kafka.advertise: ""
 access.admins: {{ join "," .Values.admins | quote }}
 access.admins_when_cut_off: "false"
 archive.url: {{ .Values.archive.url | quote }}
+{{- with (.Values.oidc).issuer }}
+oidc.issuer: {{ quote . }}
+oidc.audience: {{ required "`oidc.issuer` needs `oidc.audience`" $.Values.oidc.audience | quote }}
+{{- end }}
+{{- if (.Values.oidc).caSecret }}
+oidc.ca: /etc/tidelog/oidc-ca/ca.crt
+{{- end }}
+{{- with ((.Values.oidc).console).clientId }}
+oidc.console.client_id: {{ quote . }}
+oidc.console.url: {{ required "`oidc.console.clientId` needs `oidc.console.url`" $.Values.oidc.console.url | replace "{node}" "$(TIDELOG_NODE)" | quote }}
+{{- end }}
+{{- if ((.Values.oidc).console).clientSecret }}
+oidc.console.secret_file: /etc/tidelog/oidc-client/secret
+{{- end }}
 {{- with (.Values.schemas).registry }}
 schemas.registry: {{ quote . }}
 {{- end }}
@@ -44,6 +58,10 @@ schemas.password_file: /etc/tidelog/schemas-login/password
 {{- end }}
 {{- if (.Values.schemas).caSecret }}
 schemas.ca: /etc/tidelog/schemas-ca/ca.crt
+{{- end }}
+{{- if (.Values.encryption).keysSecret }}
+encryption.key_file: /etc/tidelog/keys/master.keys
+encryption.required: {{ dig "required" true .Values.encryption | quote }}
 {{- end }}
 {{- if (.Values.mirror).sourcesSecret }}
 mirror.sources: /etc/tidelog/sources

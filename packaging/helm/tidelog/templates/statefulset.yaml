@@ -139,6 +139,12 @@ spec:
             - { name: settings, mountPath: /etc/tidelog/settings, readOnly: true }
             - { name: nodes, mountPath: /etc/tidelog/nodes, readOnly: true }
             - { name: hosts, mountPath: /etc/tidelog/hosts, readOnly: true }
+            {{- if (.Values.oidc).caSecret }}
+            - { name: oidc-ca, mountPath: /etc/tidelog/oidc-ca, readOnly: true }
+            {{- end }}
+            {{- if ((.Values.oidc).console).clientSecret }}
+            - { name: oidc-client, mountPath: /etc/tidelog/oidc-client, readOnly: true }
+            {{- end }}
             {{- if (.Values.schemas).passwordSecret }}
             - { name: schemas-login, mountPath: /etc/tidelog/schemas-login, readOnly: true }
             {{- end }}
@@ -147,6 +153,9 @@ spec:
             {{- end }}
             {{- if (.Values.mirror).sourcesSecret }}
             - { name: sources, mountPath: /etc/tidelog/sources, readOnly: true }
+            {{- end }}
+            {{- if (.Values.encryption).keysSecret }}
+            - { name: keys, mountPath: /etc/tidelog/keys, readOnly: true }
             {{- end }}
             - { name: temporary, mountPath: /tmp }
             {{- with .Values.extraVolumeMounts }}
@@ -160,6 +169,14 @@ spec:
           secret: { secretName: {{ .Values.tls.nodesSecret | default (print .Release.Name "-nodes") }}, defaultMode: 288 }
         - name: hosts
           secret: { secretName: {{ .Values.tls.hostsSecret | default (print .Release.Name "-hosts") }}, defaultMode: 288 }
+        {{- with (.Values.oidc).caSecret }}
+        - name: oidc-ca
+          secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: ca.crt, path: ca.crt }] }
+        {{- end }}
+        {{- with ((.Values.oidc).console).clientSecret }}
+        - name: oidc-client
+          secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: secret, path: secret }] }
+        {{- end }}
         {{- with (.Values.schemas).passwordSecret }}
         - name: schemas-login
           secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: password, path: password }] }
@@ -172,6 +189,10 @@ spec:
         - name: sources
           # A node also starts after the migration, when the Secret is gone.
           secret: { secretName: {{ quote . }}, defaultMode: 288, optional: true }
+        {{- end }}
+        {{- with (.Values.encryption).keysSecret }}
+        - name: keys
+          secret: { secretName: {{ quote . }}, defaultMode: 288 }
         {{- end }}
         - name: temporary
           emptyDir: {}

@@ -78,11 +78,11 @@ fn a_dry_run_is_refused_until_every_node_supports_quotas() {
 fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
     let golden = include_bytes!("../../../testdata/format-2/catalogue-tombstones.bin");
     let mut catalogue = golden_catalogue();
-    let rule = tidelog_wire::access::Acl {
-        principal: "user:leaver".parse().unwrap(),
-        resource: "channel:payroll".parse().unwrap(),
-        operations: [tidelog_wire::access::Operation::Read].into(),
-    };
+    let rule = tidelog_wire::access::Acl::allow(
+        "user:leaver".parse().unwrap(),
+        "channel:payroll".parse().unwrap(),
+        [tidelog_wire::access::Operation::Read].into(),
+    );
     let item = tidelog_wire::protocol::ArchivedAccess::Quota { entity: alice(), rates: WRITING };
     for change in [
         AccessChange::Restore(item.clone()),

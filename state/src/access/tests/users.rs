@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use tidelog_wire::access::{
-    Acl, KeysChange, KeysChanges, Operation, Operations, PasswordKeys, Principal, Resource, UserKeys,
+    Acl, Effect, KeysChange, KeysChanges, Operation, Operations, PasswordKeys, Principal, Resource, UserKeys,
 };
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
+use tidelog_wire::protocol::ArchivedAccess;
 
 use crate::access::catalogue::{ACLS_MAX, USERS_MAX};
 use crate::access::command::AccessChange;
@@ -33,11 +34,11 @@ fn remove_user(name: &str) -> MetaCommand {
 }
 
 fn acl(principal: &str, operations: &str, resource: &str) -> Acl {
-    Acl {
-        principal: principal.parse().unwrap(),
-        resource: resource.parse().unwrap(),
-        operations: Operation::parse_list(operations).unwrap(),
-    }
+    Acl::allow(
+        principal.parse().unwrap(),
+        resource.parse().unwrap(),
+        Operation::parse_list(operations).unwrap(),
+    )
 }
 
 pub(crate) fn allow(principal: &str, operations: &str, resource: &str) -> MetaCommand {
@@ -50,12 +51,7 @@ pub(crate) fn withdraw(principal: &str, operations: &str, resource: &str) -> Met
 
 /// All rules as texts.
 fn rules(catalogue: &Catalogue) -> Vec<String> {
-    let rules = catalogue.acls().iter();
-    rules
-        .map(|((principal, resource), operations)| {
-            format!("{principal} {} {resource}", Operation::list_text(operations))
-        })
-        .collect()
+    catalogue.rules().map(|rule| rule.to_string()).collect()
 }
 
 #[test]
@@ -202,4 +198,22 @@ fn revocations_survive_a_checkpoint_and_a_full_list_drops_none() {
     catalogue.apply(MetaCommand::ChangeAccess(AccessChange::Reinstate { id: CertificateId(0) }));
     assert_eq!(catalogue.apply(revoke(REVOCATIONS_MAX, "one more")), Outcome::Noted);
     assert!(!catalogue.revoked().contains_key(&CertificateId(0)));
+}
+
+#[test]
+fn a_denial_needs_the_new_version_and_outlasts_its_user_also_in_a_restore() {
+    let mut catalogue = catalogue();
+    let plain = acl("user:alice", "read", "channel:orders");
+    let denial = Acl { effect: Effect::Deny, ..plain.clone() };
+    let ranged = Acl { from: "10.0.0.0/8".parse().ok(), ..plain.clone() };
+    let all = [plain, ranged, denial.clone(), acl("role:alice", "read", "cluster")];
+    assert_eq!(all.clone().map(|rule| AccessChange::Allow(rule).since()), [1, 2, 2, 2]);
+    let restore = |rule: &Acl| AccessChange::Restore(ArchivedAccess::Rule(rule.clone()));
+    for rule in &all {
+        catalogue.change_access(restore(rule)).unwrap();
+    }
+    assert_eq!(catalogue.rules().collect::<Vec<_>>(), all);
+    catalogue.apply(remove_user("alice"));
+    catalogue.change_access(restore(&Acl { operations: [Operation::Write].into(), ..denial })).unwrap();
+    assert_eq!(rules(&catalogue), ["user:alice read,write channel:orders --deny", "role:alice read cluster"]);
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_wire::access::{Acl, Operation};
+use tidelog_wire::access::{Acl, Effect, Operation};
 use tidelog_wire::ids::{Generation, NodeId};
 use tidelog_wire::protocol::{Event, EventKind};
 use tidelog_wire::quotas::{Direction, Entity};
@@ -36,6 +36,7 @@ impl Catalogue {
             MetaCommand::DeleteChannels(generations) => (EventKind::Channel, change.deleted(generations)),
             MetaCommand::ChangeDefaults { prefix, .. } => (EventKind::Channel, change.defaults(prefix)),
             MetaCommand::ChangeAccess(access) => (EventKind::Access, change.access(access)),
+            MetaCommand::ChangeKeys(keys) => (EventKind::Access, self.audit_keys(before, keys)),
             MetaCommand::DrainNode { node } => (EventKind::Member, change.node(*node, "began to drain")),
             MetaCommand::KeepNode { node } => {
                 (EventKind::Member, change.node(*node, "cancelled the drain of"))
@@ -136,18 +137,20 @@ impl Change<'_> {
             AccessChange::Reinstate { id } => {
                 self.before.revoked.contains_key(id).then(|| format!("reinstated certificate {id}"))
             }
+            AccessChange::Allow(rule) if rule.effect == Effect::Deny => self.rule(rule, "denied", "to"),
+            AccessChange::Withdraw(rule) if rule.effect == Effect::Deny => {
+                self.rule(rule, "lifted the denial of", "for")
+            }
             AccessChange::Allow(rule) => self.rule(rule, "granted", "to"),
             AccessChange::Withdraw(rule) => self.rule(rule, "withdrew", "from"),
             AccessChange::Copy { mirror, rule } => {
-                let of = |catalogue: &Catalogue| {
-                    catalogue.acls.get(&(rule.principal.clone(), rule.resource.clone())).cloned()
-                };
+                let of = |catalogue: &Catalogue| catalogue.acls.get(&rule.key()).cloned();
                 let now =
                     of(self.after).map_or_else(|| "nothing".to_owned(), |all| Operation::list_text(&all));
-                let (principal, resource) =
-                    (quoted(&rule.principal.to_string()), quoted(&rule.resource.to_string()));
+                let (principal, resource) = (clients_of(rule), quoted(&rule.resource.to_string()));
+                let noun = if rule.effect == Effect::Deny { "denial" } else { "rule" };
                 (of(self.before) != of(self.after)).then(|| {
-                    format!("mirror {} set the rule for {principal} on {resource} to {now}", quoted(mirror))
+                    format!("mirror {} set the {noun} for {principal} on {resource} to {now}", quoted(mirror))
                 })
             }
             AccessChange::ChangeQuota(change) => self.quota(&change.entity),
@@ -171,12 +174,12 @@ impl Change<'_> {
             .then(|| format!("changed the quota of {}: {}", parts.join(" and "), changed.join(", ")))
     }
 
-    fn rule(&self, Acl { principal, resource, .. }: &Acl, verb: &str, direction: &str) -> Option<String> {
-        let key = (principal.clone(), resource.clone());
+    fn rule(&self, rule: &Acl, verb: &str, direction: &str) -> Option<String> {
+        let key = rule.key();
         let of = |catalogue: &Catalogue| catalogue.acls.get(&key).cloned().unwrap_or_default();
         let changed: Vec<_> =
             of(self.before).symmetric_difference(&of(self.after)).map(|one| one.name()).collect();
-        let (principal, resource) = (quoted(&principal.to_string()), quoted(&resource.to_string()));
+        let (principal, resource) = (clients_of(rule), quoted(&rule.resource.to_string()));
         (!changed.is_empty())
             .then(|| format!("{verb} {} on {resource} {direction} {principal}", changed.join(", ")))
     }
@@ -242,4 +245,10 @@ fn differences(before: &Settings, after: &Settings) -> Option<String> {
     };
     let changed: Vec<String> = Setting::ALL.iter().copied().filter(differs).map(describe).collect();
     (!changed.is_empty()).then(|| listed(changed.into_iter()))
+}
+
+/// The principal of a rule, with its range.
+fn clients_of(rule: &Acl) -> String {
+    let at = rule.from.map(|range| format!(" at {range}")).unwrap_or_default();
+    format!("{}{at}", quoted(&rule.principal.to_string()))
 }

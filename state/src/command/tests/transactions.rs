@@ -40,11 +40,11 @@ pub(super) fn golden() -> Vec<Golden> {
         resumes: Some(true),
         batch,
     };
-    let acl = Acl {
-        principal: "user:alice".parse().unwrap(),
-        resource: "transaction:billing-*".parse().unwrap(),
-        operations: Operation::parse_list("write,describe").unwrap(),
-    };
+    let acl = Acl::allow(
+        "user:alice".parse().unwrap(),
+        "transaction:billing-*".parse().unwrap(),
+        Operation::parse_list("write,describe").unwrap(),
+    );
     let rule = AccessChange::Copy { mirror: "old".to_owned(), rule: acl.clone() };
     let of_participants = vec![
         case!("format-2", "copy-offsets", Command::Consumers { term: Term(3), command: copy }),

@@ -8,8 +8,14 @@ use crate::test_transactions::{TIME, batch, run};
 
 #[test]
 fn each_sample_keeps_its_apply_version_also_with_a_cause() {
-    let second =
-        [transactions::golden(), queues::golden(), mirrored_logs::golden(), mirrors::golden()].concat();
+    let second = [
+        transactions::golden(),
+        queues::golden(),
+        keys::golden(),
+        mirrored_logs::golden(),
+        mirrors::golden(),
+    ]
+    .concat();
     for (version, samples) in [(1, golden_of_first_release()), (2, second)] {
         for (name, _, command) in samples {
             assert_eq!(command.since(), version, "{name}");
@@ -41,7 +47,7 @@ fn a_command_has_the_apply_version_of_its_newest_setting() {
 fn a_rule_has_the_apply_version_of_its_resource() {
     for (resource, version) in [("cluster", 1), ("channel:a", 1), ("group:a", 1), ("transaction:a", 2)] {
         let principal = "user:alice".parse().unwrap();
-        let rule = Acl { principal, resource: resource.parse().unwrap(), operations: Operations::new() };
+        let rule = Acl::allow(principal, resource.parse().unwrap(), Operations::new());
         for change in [AccessChange::Allow(rule.clone()), AccessChange::Withdraw(rule)] {
             assert_eq!(MetaCommand::ChangeAccess(change).since(), version, "{resource}");
         }

@@ -66,7 +66,7 @@ fn a_key_is_bound_to_its_first_request_for_one_principal_and_log() {
         Outcome::Refused(Refusal::OtherPartitions { partitions: 3 })
     );
     for command in [reserve(other), once(1, BOB, other)] {
-        assert_eq!(world.apply(command), Outcome::Refused(Refusal::KeyReused));
+        assert_eq!(world.apply(command), Outcome::Refused(Refusal::KeyReused { content: 9 }));
     }
     assert_eq!(stored(&mut world, once(1, BOB, key(1))), (0, false));
     assert_eq!(stored(&mut world, once(1, EVE, other)), (1, false));

@@ -6,8 +6,12 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use tidelog_engine::segment::frame::FRAME_HEADER_BYTES;
+use tidelog_engine::segment::header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use tidelog_tools::files::{self, failed};
+use tidelog_wire::batch::{ENCRYPTION_BYTES, HEADER_BYTES};
 use tidelog_wire::ids::LogId;
+use tidelog_wire::lengths::wide;
 use walkdir::WalkDir;
 
 use super::{Cluster, StartMode};
@@ -15,6 +19,8 @@ use crate::error::Result;
 
 /// The folder of a raft log with a volume of its own, beside the data directory.
 const RAFT_VOLUME: &str = "raft-volume";
+/// A position among the first records of a segment, whether they are encrypted or not.
+const IN_RECORDS: usize = SEGMENT_HEADER_BYTES + FRAME_HEADER_BYTES + HEADER_BYTES + ENCRYPTION_BYTES;
 
 impl Cluster {
     /// Gives the raft log of each node a volume of its own. Call it before the nodes start.
@@ -48,15 +54,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Changes one byte of a record with this `text`. Returns whether a segment of the node has one.
-    pub(crate) fn damage_record(&self, node: u64, log: LogId, text: &[u8]) -> Result<bool> {
+    /// Changes one byte of the records in the first batch of a segment. Returns whether the node has such a batch.
+    pub(crate) fn damage_record(&self, node: u64, log: LogId) -> Result<bool> {
         let dir = self.layout.data_dir(node).join(format!("logs/{}/{}", log.generation, log.partition));
         for path in WalkDir::new(dir).min_depth(1).into_iter().flatten().map(walkdir::DirEntry::into_path) {
             let bytes = fs::read(&path).unwrap_or_default();
-            if let Some((position, _)) = (0..).zip(bytes.windows(text.len())).find(|(_, part)| *part == text)
+            if let Some([byte, rest @ ..]) = bytes.get(IN_RECORDS..)
+                && SegmentHeader::decode(&bytes).is_ok()
+                && rest.iter().any(|byte| *byte != 0)
             {
                 let file = fs::File::options().write(true).open(&path);
-                file.and_then(|file| file.write_all_at(b"?", position))
+                file.and_then(|file| file.write_all_at(&[!byte], wide(IN_RECORDS)))
                     .map_err(failed(&path, "damage it"))?;
                 return Ok(true);
             }

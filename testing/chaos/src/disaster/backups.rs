@@ -52,7 +52,7 @@ impl World<'_> {
             let node = self.rng.choice(&self.site.nodes).copied().unwrap_or_default();
             self.slow_link(node);
         }
-        self.site.spawn(&[&["backup"], arguments].concat())
+        self.site.cluster.spawn(&[&["backup"], arguments].concat())
     }
 
     pub(super) async fn end_backup(&self, command: Child) -> Result<Ran> {
@@ -142,7 +142,7 @@ impl World<'_> {
     /// Begins a backup, and kills the command at a random moment.
     pub(super) async fn interrupt_backup(&mut self) -> Result<()> {
         self.history.note("begin a backup, and interrupt it");
-        let command = self.site.spawn(&["backup", "--name", INTERRUPTED])?;
+        let command = self.site.cluster.spawn(&["backup", "--name", INTERRUPTED])?;
         let within = Duration::from_millis(self.rng.u64(..600));
         tokio::time::timeout(within, Ran::of(command)).await.ok().transpose().map(drop)
     }
@@ -161,7 +161,8 @@ impl World<'_> {
     pub(super) fn harm(&mut self) -> Result<()> {
         let kind = self.rng.u8(..10);
         let mut objects = self.site.store.objects(&self.site.name);
-        objects.retain(|object| object.records.is_none() == (kind < 2));
+        // The model does not know which records need a key file.
+        objects.retain(|object| object.records.is_none() == (kind < 2) && !object.name.starts_with("keys/"));
         let mut damage = Damage::Lost;
         if kind != 2 {
             objects = Vec::from_iter(self.rng.choice(objects));

@@ -54,12 +54,17 @@ pub(super) struct Producer {
     sequences: BTreeMap<(String, Partition), i32>,
 }
 
-fn build(stamp: ProducerStamp, records: &[Content]) -> Result<Batch> {
+fn build(stamp: ProducerStamp, records: &[Content], marker: &str) -> Result<Batch> {
     let build = || -> Result<Batch, BuildError> {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for Content { timestamp, key, value } in records {
             // The batches of the test are far below the limits.
-            let _fits = builder.push(TimestampMs(*timestamp), key.as_deref(), value.as_deref(), &[])?;
+            let _fits = builder.push(
+                TimestampMs(*timestamp),
+                key.as_deref(),
+                value.as_deref(),
+                &[(marker.as_bytes(), None)],
+            )?;
         }
         builder.build(Some(stamp))
     };
@@ -83,7 +88,7 @@ impl<'a> Transactional<'a> {
     /// Writes the only batch of this transaction in a partition.
     pub(super) async fn write(&self, channel: &str, partition: Partition, record: Content) -> Result<()> {
         let stamp = ProducerStamp { id: ProducerId(self.run.0), epoch: self.run.1, first_sequence: 0 };
-        let batch = build(stamp, &[record])?.in_transaction().into_bytes();
+        let batch = build(stamp, &[record], self.kafka.marker)?.in_transaction().into_bytes();
         let acknowledged = self.kafka.produce_as(Some(self.id.clone()), channel, partition, batch).await?;
         acknowledged.map(drop).ok_or_else(|| ChaosError::broken(format!("{} is fenced", self.id)))
     }
@@ -137,6 +142,8 @@ pub(super) type Commits = BTreeMap<(String, Partition), (u64, String)>;
 /// The addresses of all nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Kafka {
+    /// Each record gets it as a header.
+    pub(super) marker: &'static str,
     pub(super) open: Vec<SocketAddr>,
     pub(super) login: Vec<SocketAddr>,
 }
@@ -169,7 +176,7 @@ impl Kafka {
         let next = producer.sequences.entry((channel.to_owned(), partition)).or_default();
         let stamp = ProducerStamp { id: ProducerId(id), epoch, first_sequence: *next };
         *next += i32::try_from(records.len()).unwrap_or_default();
-        let batch = build(stamp, records)?.into_bytes();
+        let batch = build(stamp, records, self.marker)?.into_bytes();
         self.produce_as(None, channel, partition, batch).await
     }
 

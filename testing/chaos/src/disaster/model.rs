@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use tidelog_wire::access::RuleKey;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tokio::time::Instant;
 
@@ -62,8 +63,8 @@ impl State {
 pub(super) enum Fact {
     /// The password of a user.
     Password(String),
-    /// The operations that a principal may do with a resource.
-    Permission(String, String),
+    /// The operations that a rule allows or denies.
+    Rule(RuleKey),
     /// A setting of the names with one of the [`PREFIXES`].
     Default(&'static str, String),
 }

@@ -34,7 +34,7 @@ const LEADERS_MOVED: Duration = Duration::from_secs(6);
 
 impl World<'_> {
     /// Creates a channel that no other step has used.
-    async fn fresh_log(
+    pub(super) async fn fresh_log(
         &mut self,
         replicas: Option<u32>,
         settings: &[(&str, &str)],
@@ -160,7 +160,7 @@ impl World<'_> {
             sleep(LEADERS_MOVED).await;
         }
         let node = self.leader_of(&channel, 0).await?;
-        if self.site.cluster.damage_record(node, log, channel.as_bytes())? {
+        if self.site.cluster.damage_record(node, log)? {
             self.history.note(&format!("DAMAGE a record of {channel} on node {node}"));
             self.history.used(Feature::DamagedSegment);
         }

@@ -35,7 +35,7 @@ impl Site {
             facts.extend(defaults.into_iter().map(|(name, value)| (Fact::Default(prefix, name), value)));
         }
         for acl in retry("lists its permissions", async || self.client.acls().await).await? {
-            let fact = Fact::Permission(acl.principal.to_string(), acl.resource.to_string());
+            let fact = Fact::Rule(acl.key());
             facts.insert(fact, Operation::list_text(&acl.operations));
         }
         for user in retry("lists its users", async || self.client.users().await).await? {

@@ -77,7 +77,11 @@ impl Pipeline {
     async fn work(&self, reader: &'static str, log: LogId, offset: u64) -> Result<()> {
         tokio::time::sleep(WORK).await;
         let partition = Some((log.partition.get() + 1 + u32::from(offset.is_multiple_of(2))) % PARTITIONS);
-        let record = NewRecord { partition, ..NewRecord::value(result(reader, log.partition, offset)) };
+        let record = NewRecord {
+            partition,
+            key: Some(self.kafka.marker.into()),
+            ..NewRecord::value(result(reader, log.partition, offset))
+        };
         self.results.send(record).await?.delivered().await?;
         *self.done.borrow_mut().entry(reader).or_default() += 1;
         Ok(())
@@ -160,6 +164,8 @@ impl World<'_> {
             group,
             Box::pin(pipeline.take_jobs())
         )?;
+        // A deleted channel keeps its master key, and these backups must do without the present one.
+        self.rotate_keys().await?;
         self.delete(TASKS).await?;
         self.delete(RESULTS).await
     }

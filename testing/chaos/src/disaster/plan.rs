@@ -11,6 +11,7 @@ use super::model::{
     BATCH_BYTES, DIRTY_RATIO, LOCAL_RETENTION_MS, POLICY, RETENTION_BYTES, RETENTION_MS, RETENTION_RECORDS,
     SEGMENT_BYTES,
 };
+use crate::keys::encrypts;
 
 /// A limit for batches and segments that has space for any one record of the test.
 pub(super) const TINY_BYTES: &str = "4096";
@@ -66,6 +67,7 @@ features! {
     MissingVolume "fault.missing_volume" 45,
     DamagedSegment "fault.damaged_segment" 45,
     NodeDown "fault.node_down" 45,
+    Encryption "encryption" 50,
 }
 
 /// The flags that a feature gives to every node.
@@ -96,8 +98,12 @@ pub(super) const SETTINGS: [(Feature, &str, &[&str]); 8] = [
 pub(super) struct Plan(BTreeSet<Feature>);
 
 impl Plan {
-    pub(super) fn draw(rng: &mut Rng) -> Self {
-        Self(Feature::ALL.iter().filter(|(_, percent)| rng.u8(..100) < *percent).map(|(it, _)| *it).collect())
+    /// Encryption is not drawn: exactly the even seeds have it.
+    pub(super) fn draw(seed: u64, rng: &mut Rng) -> Self {
+        let is_drawn = |(feature, percent): &&(Feature, u8)| {
+            if *feature == Feature::Encryption { encrypts(seed) } else { rng.u8(..100) < *percent }
+        };
+        Self(Feature::ALL.iter().filter(is_drawn).map(|(it, _)| *it).collect())
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
@@ -126,7 +132,7 @@ mod tests {
     fn a_hundred_seeds_draw_every_pair() {
         let mut pairs = Pairs::new(Feature::ALL.iter().map(|(feature, _)| feature.name()));
         for seed in 1..=100 {
-            pairs.add(Plan::draw(&mut Rng::with_seed(seed)).0.into_iter().map(Feature::name));
+            pairs.add(Plan::draw(seed, &mut Rng::with_seed(seed)).0.into_iter().map(Feature::name));
         }
         assert_eq!(pairs.never(), []);
     }

@@ -23,6 +23,7 @@ use tidelog_wire::ids::TimestampMs;
 use super::kafka::retry;
 use super::world::World;
 use crate::error::Result;
+use crate::keys::MARKER;
 
 const CHANNEL: &str = "jobs";
 const LETTERS: &str = "letters";
@@ -115,7 +116,7 @@ pub(super) async fn queues_of(client: &Client, group: &str, channel: &str) -> Re
 impl Shop {
     async fn append(&self, partition: u32, delay_ms: Option<u32>) -> Result<()> {
         let due = delay_ms.map(|delay| now_ms() + i64::from(delay));
-        let record = NewRecord { partition: Some(partition), ..NewRecord::value("a job") };
+        let record = NewRecord { partition: Some(partition), ..NewRecord::value(MARKER) };
         let record = due.map_or(record.clone(), |due| record.deliver_at(TimestampMs(due)));
         let offset = self.producer.send(record).await?.delivered().await?.offset;
         // A worker may have been faster.

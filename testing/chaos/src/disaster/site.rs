@@ -4,7 +4,6 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -13,13 +12,14 @@ use tidelog_client::{Client, ClientOptions, Profile};
 use tidelog_tls::Authority;
 use tidelog_tools::files::failed;
 use tidelog_tools::local::Layout;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
 use super::kafka::{Kafka, retry};
 use super::plan::{Feature, Plan};
 use super::store::Store;
 use crate::cluster::{Cluster, ProcessSignal, Setup, StartMode};
 use crate::error::{ChaosError, Result};
+use crate::keys::CONTROL;
 use crate::run::RunFlags;
 
 /// Longest run of a command.
@@ -76,7 +76,6 @@ pub(super) struct ListedBackup {
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) cluster: Cluster,
-    tidelog: PathBuf,
     dir: PathBuf,
     pub(super) nodes: Vec<u64>,
     pub(super) client: Client,
@@ -91,7 +90,7 @@ impl Site {
     pub(super) async fn start(
         place: RunFlags,
         nodes: u64,
-        groups: u64,
+        flags: Vec<String>,
         plan: &Plan,
         ports: Range<u16>,
         authority: &Authority,
@@ -100,7 +99,7 @@ impl Site {
         let RunFlags { dir, server, .. } = place;
         let mut setup = Setup { ports, ..Setup::new(nodes, &SETTINGS) };
         setup.flags.push(format!("--archive-url={}", store.url()));
-        setup.flags.push(format!("--raft-data-groups={groups}"));
+        setup.flags.extend(flags);
         setup.flags.extend(plan.flags().flat_map(|(_, flags)| flags).map(|flag| (*flag).to_owned()));
         let mut cluster = Cluster::create(&dir, &server, authority, setup)?;
         if plan.has(Feature::RaftVolume) {
@@ -114,10 +113,9 @@ impl Site {
         }
         let nodes: Vec<u64> = (0..nodes).collect();
         let (open, login) = nodes.iter().map(|node| cluster.kafka(*node)).collect::<Result<_>>()?;
-        let (client, kafka, tidelog) =
-            (client(&cluster.layout)?, Kafka { open, login }, server.with_file_name("tidelog"));
+        let (client, kafka) = (client(&cluster.layout)?, Kafka { marker: CONTROL, open, login });
         cluster.start_all(&nodes, StartMode::Bootstrap).await?;
-        let mut site = Self { cluster, tidelog, dir, nodes, client, kafka, store, name: String::new() };
+        let mut site = Self { cluster, dir, nodes, client, kafka, store, name: String::new() };
         site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;
         Ok(site)
     }
@@ -152,24 +150,8 @@ impl Site {
         }
     }
 
-    /// Starts `tidelog ARGUMENTS --json`. Dropping the result kills the command.
-    pub(super) fn spawn(&self, arguments: &[&str]) -> Result<Child> {
-        Command::new(&self.tidelog)
-            .args(arguments)
-            .arg("--json")
-            .env_clear()
-            .env("TIDELOG_PROFILE", self.cluster.layout.profile())
-            .env("TMPDIR", &self.dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|source| ChaosError::Start { path: self.tidelog.clone(), source })
-    }
-
     pub(super) async fn run(&self, arguments: &[&str]) -> Result<Ran> {
-        Ran::of(self.spawn(arguments)?).await
+        Ran::of(self.cluster.spawn(arguments)?).await
     }
 
     /// Repeats a command until it succeeds, and returns its result.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use tidelog_client::{ChannelOptions, ChannelState, ClientError, NewChannel};
-use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::check::check_running;
@@ -55,6 +55,8 @@ pub(super) enum Step {
     MissingVolume,
     DamagedSegment,
     NodeDown,
+    EnableKeys,
+    RotateKeys,
 }
 
 /// The random steps with their weights, and the features that they need.
@@ -141,6 +143,8 @@ impl World<'_> {
             (Step::MissingVolume, _) => Box::pin(self.missing_volume()).await,
             (Step::DamagedSegment, _) => Box::pin(self.damaged_segment()).await,
             (Step::NodeDown, _) => Box::pin(self.node_down()).await,
+            (Step::EnableKeys, _) => Box::pin(self.begin_encryption()).await,
+            (Step::RotateKeys, _) => Box::pin(self.rotate_keys()).await,
             (Step::Append, Some((channel, log))) => self.append_to(&channel, log).await,
             (Step::Delete, Some((channel, _))) => self.delete(&channel).await,
             (Step::AddPartition, Some((channel, _))) => self.add_partition(&channel).await,
@@ -234,8 +238,10 @@ impl World<'_> {
     /// A record with one of a few keys. One in twelve is a tombstone.
     pub(super) fn new_record(&mut self, channel: &str) -> Content {
         let number = self.unique();
-        let key = Some(Bytes::from(format!("key-{}", self.rng.u8(..12))));
-        let value = format!("{channel}-{number:06} ").repeat(self.rng.usize(1..140));
+        let (key, marker) = (self.rng.u8(..12), self.site.kafka.marker);
+        // Most keys have no marker, so encrypted records replace plain ones.
+        let key = Some(Bytes::from(format!("key-{key}{}", if key < 3 { marker } else { "" })));
+        let value = format!("{channel}-{number:06} ").repeat(self.rng.usize(1..140)) + marker;
         let value = (self.rng.u8(..12) > 0).then(|| value.into());
         Content { timestamp: FIRST_TIMESTAMP + i64::from(number), key, value }
     }
@@ -439,8 +445,10 @@ impl World<'_> {
         if self.model.now.facts.contains_key(&fact) && self.rng.u8(..3) == 0 {
             self.history.note(&format!("remove the user {user}"));
             let principal = Principal::User(user.to_owned()).to_string();
-            let is_of_user =
-                |it: &Fact| *it == fact || matches!(it, Fact::Permission(of, _) if *of == principal);
+            let is_of_user = |it: &Fact| {
+                *it == fact
+                    || matches!(it, Fact::Rule(key) if key.effect == Effect::Allow && key.principal.to_string() == principal)
+            };
             self.model.now.facts.retain(|fact, _| !is_of_user(fact));
             return retry("removes a user", async || self.site.client.remove_user(user).await).await;
         }
@@ -452,19 +460,20 @@ impl World<'_> {
         self.site.set_password(user, &password).await
     }
 
-    /// Adds a permission, or withdraws it if it exists.
+    /// Adds a permission or a denial, or withdraws it if it exists.
     async fn change_permission(&mut self) -> Result<()> {
         let principal = Principal::User(self.rng.choice(USERS).unwrap_or_default().to_owned());
         let name = self.rng.choice(["orders", "p*"]).unwrap_or_default().to_owned();
         let resource = Resource { kind: ResourceKind::Channel, name };
-        let fact = Fact::Permission(principal.to_string(), resource.to_string());
-        let acl = Acl { principal, resource, operations: [Operation::Read].into() };
+        let rule = if self.rng.bool() { Acl::allow } else { Acl::deny };
+        let acl = rule(principal, resource, [Operation::Read].into());
+        let fact = Fact::Rule(acl.key());
         let is_new = self.model.now.facts.remove(&fact).is_none();
         self.history.note(&format!("{} {fact:?}", if is_new { "add" } else { "withdraw" }));
         self.model.now.facts.extend(is_new.then(|| (fact, Operation::list_text(&acl.operations))));
         let client = &self.site.client;
         retry("changes a permission", async || {
-            if is_new { client.allow(acl.clone()).await } else { client.withdraw(acl.clone()).await }
+            if is_new { client.add_rule(acl.clone()).await } else { client.withdraw(acl.clone()).await }
         })
         .await
     }

@@ -17,6 +17,7 @@ use super::steps::Step;
 use super::store::Store;
 use crate::cluster::new_authority;
 use crate::error::{ChaosError, Result};
+use crate::keys::{CONTROL, KeyFile};
 use crate::run::RunFlags;
 
 /// Clusters that one seed loses.
@@ -61,6 +62,7 @@ struct Ground {
     place: RunFlags,
     ports: Range<u16>,
     authority: Authority,
+    key_flag: Option<String>,
     plan: Plan,
 }
 
@@ -79,7 +81,8 @@ impl Ground {
             "start cluster-{number} with {nodes} nodes, {groups} groups and the archive {url}"
         ));
         let place = RunFlags { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
-        Site::start(place, nodes, groups, &self.plan, self.ports.clone(), &self.authority, store).await
+        let flags = self.key_flag.iter().cloned().chain([format!("--raft-data-groups={groups}")]).collect();
+        Site::start(place, nodes, flags, &self.plan, self.ports.clone(), &self.authority, store).await
     }
 
     fn new_store(&self, number: u64) -> Result<Store> {
@@ -107,6 +110,8 @@ pub(super) struct World<'a> {
     pub(super) producer_ids: BTreeSet<(i64, i16)>,
     /// Every user and password that was ever set, the newest first.
     pub(super) passwords: Vec<(String, String)>,
+    /// `None` in a seed without encryption.
+    pub(super) keys: Option<KeyFile>,
     /// Makes records, passwords and names unique.
     serial: u32,
 }
@@ -115,12 +120,18 @@ impl<'a> World<'a> {
     /// Runs one seed up to its first violation. No process is left on return.
     pub(super) async fn run(place: &RunFlags, ports: Range<u16>, history: &'a mut History) -> Result<()> {
         let mut rng = Rng::with_seed(place.seed);
-        let plan = Plan::draw(&mut rng);
+        let plan = Plan::draw(place.seed, &mut rng);
+        let keys = KeyFile::of_seed(place.seed, &place.dir)?;
         history.note(&format!("{plan:?}"));
         history.features.extend(plan.flags().map(|(feature, _)| feature));
         history.features.extend(Some(Feature::RaftVolume).filter(|feature| plan.has(*feature)));
-        let mut ground =
-            Ground { place: place.clone(), ports, plan: plan.clone(), authority: new_authority(&mut rng)? };
+        let mut ground = Ground {
+            place: place.clone(),
+            ports,
+            plan: plan.clone(),
+            key_flag: keys.as_ref().map(KeyFile::flag),
+            authority: new_authority(&mut rng)?,
+        };
         let site = ground.start(0, ground.new_store(0)?, &mut rng, history).await?;
         let (producers, producer_ids, passwords) = Default::default();
         let mut world = Self {
@@ -132,11 +143,12 @@ impl<'a> World<'a> {
             producers,
             producer_ids,
             passwords,
+            keys,
             serial: 0,
         };
         let outcome = Box::pin(world.lose_and_restore(&mut ground)).await;
         // A node that has exited by itself explains other violations.
-        world.site.kill().await.and(outcome)
+        world.site.kill().await.and(outcome).and_then(|()| world.search_marker())
     }
 
     async fn lose_and_restore(&mut self, ground: &mut Ground) -> Result<()> {
@@ -180,6 +192,10 @@ impl<'a> World<'a> {
         } else {
             self.must_back_up(&["--name", "last"]).await?;
         }
+        if !self.plan.has(Feature::Pipeline) {
+            self.rotate_keys().await?;
+        }
+        self.retire_keys().await?;
         self.history.note("LOSE ALL NODES");
         self.site.kill().await?;
         let lost = self.replace(ground, LOSSES + 1).await?;
@@ -214,6 +230,12 @@ impl<'a> World<'a> {
                 && !self.history.features.contains(&fault)
             {
                 steps.insert(self.rng.usize(count / 4..=count), step);
+            }
+        }
+        if self.keys.is_some() {
+            steps.insert(self.rng.usize(count / 2..=count), Step::RotateKeys);
+            if self.site.kafka.marker == CONTROL {
+                steps.insert(self.rng.usize(..count / 3), Step::EnableKeys);
             }
         }
         for step in steps {
@@ -254,6 +276,7 @@ impl<'a> World<'a> {
         }
         let site = ground.start(number, store, &mut self.rng, self.history).await?;
         let Site { store, name, .. } = std::mem::replace(&mut self.site, site);
+        self.enable_keys().await?;
         Ok(Lost { model: std::mem::replace(&mut self.model, Model::new()), store, name })
     }
 

@@ -166,7 +166,7 @@ fn only_an_operator_deletes_the_last_copy_of_a_deleted_topic() {
             MirrorRequest::Recopy { name: MIRROR.to_owned(), topics: Vec::new(), accept_loss: false };
         let request = Request::Mirror(Box::new(recopy.clone()));
         let (principal, operations) = (Principal::User("viewer".to_owned()), [Operation::Describe].into());
-        let rule = Acl { principal: principal.clone(), resource: "cluster".parse().unwrap(), operations };
+        let rule = Acl::allow(principal.clone(), "cluster".parse().unwrap(), operations);
         new.done(Request::Access(AccessRequest::Allow(rule))).await;
         let user = new.server(0).unwrap().broker.serve_as(principal);
         says(&user.answer(request).await, "Denied");

@@ -93,10 +93,8 @@ pub(super) fn assert_ends(report: Result<JobReport, String>, outcome: JobOutcome
 #[test]
 fn verify_accepts_a_busy_source_and_finds_each_change_that_a_paused_mirror_has_missed() {
     World::small(Product::Tidelog).play(async |World { old, new, time, .. }| {
-        let rule = |operation: Operation| Acl {
-            principal: "user:reader".parse().unwrap(),
-            resource: "channel:orders".parse().unwrap(),
-            operations: [operation].into(),
+        let rule = |operation: Operation| {
+            Acl::allow("user:reader".parse().unwrap(), "channel:orders".parse().unwrap(), [operation].into())
         };
         old.create("orders", 1, &[]).await;
         old.done(Request::Access(AccessRequest::Allow(rule(Operation::Read)))).await;

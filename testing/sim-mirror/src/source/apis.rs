@@ -250,17 +250,17 @@ impl Listener {
     async fn acls(&self) -> Option<kafka::DescribeAclsResponse> {
         let mut rules = self.broker.access().rules().await.ok()?;
         rules.retain(|rule| rule.principal == Principal::User(READER.to_owned()));
-        let allowance = |operation| kafka::AclDescription {
+        let binding = |operation, effect, from| kafka::AclDescription {
             principal: format!("User:{READER}"),
-            host: bindings::WILDCARD.to_owned(),
+            host: bindings::host(from),
             operation: bindings::number(operation),
-            permission_type: bindings::ALLOW,
+            permission_type: bindings::permission_type(effect),
         };
         let resources = rules.into_iter().map(|rule| kafka::DescribeAclsResource {
             resource_type: bindings::TOPIC,
             resource_name: rule.resource.name,
             pattern_type: bindings::LITERAL,
-            acls: rule.operations.into_iter().map(allowance).collect(),
+            acls: rule.operations.into_iter().map(|one| binding(one, rule.effect, rule.from)).collect(),
         });
         Some(kafka::DescribeAclsResponse { resources: resources.collect(), ..Default::default() })
     }

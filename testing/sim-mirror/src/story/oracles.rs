@@ -7,7 +7,7 @@ use tidelog_wire::protocol::{
     AccessRequest, Answer, CopyState, JobOutcome, MirrorRequest, MirrorStatus, Request,
 };
 
-use super::{BILLING, EXTRA, JOBS, KEYS, PLAIN, Story, rule_of_reader};
+use super::{BILLING, EXTRA, JOBS, KEYS, PLAIN, Story, rules_of_reader};
 use crate::Place;
 use crate::cluster::Cluster;
 use crate::commands::{MIRROR, state_in};
@@ -159,7 +159,8 @@ impl Story<'_> {
             self.journal.note(Seen::QueueCopied, &own);
         }
         let rules = copy.done(Request::Access(AccessRequest::Acls)).await;
-        if !matches!(&rules, Answer::Acls(rules) if rules.contains(&rule_of_reader())) {
+        if !matches!(&rules, Answer::Acls(rules) if rules_of_reader().iter().all(|rule| rules.contains(rule)))
+        {
             return Err(format!("the rules are {rules:?}"));
         }
         self.journal.note(Seen::RuleCopied, &copy);

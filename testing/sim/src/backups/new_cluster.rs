@@ -31,7 +31,7 @@ use crate::environment::processes::Processes;
 use crate::environment::store::Store;
 use crate::node::{Report, SimNode};
 use crate::oracle::compaction::records;
-use crate::settings::Settings;
+use crate::settings::{EncryptionSettings, Settings};
 
 /// Longest time for the start of the cluster, the restore, and reading it back.
 const LIMIT_MICROS: u64 = 120_000_000;
@@ -70,7 +70,7 @@ pub struct RestoredLog {
     pub queues: BTreeMap<String, Queue>,
 }
 
-/// Restores the backup `name` into a cluster like that of `settings`.
+/// Restores the backup `name` into a cluster like that of `settings`. If that has master keys, the new one encrypts.
 ///
 /// # Errors
 /// Why the restore has failed, or is not complete.
@@ -83,6 +83,10 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         data_groups: 2,
         checkpoint_bytes: 1 << 20,
         little_memory: false,
+        encryption: EncryptionSettings {
+            from_start: settings.encryption.is_used(),
+            ..settings.encryption.clone()
+        },
         ..settings.clone()
     };
     let mut chance = Chance::new(settings.seed).fork(574);
@@ -105,12 +109,17 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
     };
     let nodes: Vec<SimNode> = voters.iter().map(start).collect();
     let started = run_until(&processes, &links, |started| {
-        (started.len() == nodes.len() && started.iter().all(is_upgraded)).then(|| started.to_vec())
+        let is_prepared = |node: &NodeHandle| {
+            is_upgraded(node) && node.catalogue().master_key().is_some() == settings.encryption.is_used()
+        };
+        (started.len() == nodes.len() && started.iter().all(is_prepared)).then(|| started.to_vec())
     });
     let result = started.and_then(|handles| {
         let executor: &dyn Executor = &tool.process;
-        let mut result =
-            executor.start(Box::pin(restore_and_read(Arc::clone(&tool), handles, archive, name.to_owned())));
+        let storage = store.scanner.watch("the tool", &SimDisk::new(0));
+        let scratch = Scratch { storage, dir: PathBuf::from("/"), next_number: 0.into() };
+        let work = restore_and_read(Arc::clone(&tool), handles, archive, name.to_owned(), scratch);
+        let mut result = executor.start(Box::pin(work));
         run_until(&processes, &links, |_| result.try_recv().ok())?
     });
     drop(processes.kill(tool.process.number));
@@ -120,7 +129,7 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         node.disk.crash(Crash::ProcessOnly);
         drop(remains);
     }
-    result
+    store.forbidden_write().map_or(result, Err)
 }
 
 /// Runs the nodes until there is a `result`. That gets the nodes that have started meanwhile.
@@ -151,11 +160,10 @@ async fn restore_and_read(
     nodes: Vec<NodeHandle>,
     archive: Archive,
     name: String,
+    scratch: Scratch,
 ) -> Result<RestoredCluster, String> {
     let ArchiveInfo { cluster, origin, .. } = archive_of(&tool).await?;
     let options = Options { backup: Some(name.parse()?), ..Options::default() };
-    let scratch =
-        Scratch { storage: SimDisk::new(0).storage(), dir: PathBuf::from("/"), next_number: 0.into() };
     let (client, own) = (tool.client(), ArchiveId { cluster, origin });
     let restored = restore::run(&client, &archive, own, options, scratch, Arc::new(())).await;
     let restored = restored.map_err(|error| error.to_string())?;

@@ -15,6 +15,7 @@ use super::protocol::{Call, Request, Response};
 use super::{Client, Context, channel_name};
 use crate::chance::Chance;
 use crate::coverage::Seen;
+use crate::keys::Marker;
 use crate::node::CLUSTER;
 use crate::oracle::Violation;
 use crate::settings::Settings;
@@ -126,7 +127,7 @@ impl Admin {
                 context.send(leader, Request::Trim { log, start });
             }
             5 => {
-                let change = access(name, context.chance);
+                let change = access(name, context.oracles.encryption.marker, context.chance);
                 context.send(None, Request::Access(change));
             }
             _ => {}
@@ -153,18 +154,20 @@ fn creation(name: String, context: &mut Context<'_>) -> Request {
 }
 
 /// A random change of a user, or of a permission for a channel.
-fn access(channel: String, chance: &mut Chance) -> AccessRequest {
+fn access(channel: String, marker: Option<Marker>, chance: &mut Chance) -> AccessRequest {
     let name = format!("user-{}", chance.below(4));
     let (salt, key) = (scram::salt(CLUSTER, &name), u8::try_from(chance.below(256)).unwrap_or(0));
-    let keys = |bytes| PasswordKeys {
+    let keys = |bytes: usize| PasswordKeys {
         salt: salt.clone(),
         iterations: ITERATIONS,
-        stored_key: vec![key; bytes],
+        stored_key: marker.map_or_else(|| vec![key; bytes], |marker| marker.repeat(bytes / marker.len())),
         server_key: vec![key; bytes],
     };
     let resource = Resource { kind: ResourceKind::Channel, name: channel };
     let operations = chance.pick(&Operation::ALL).into_iter().collect();
-    let acl = Acl { principal: Principal::User(name.clone()), resource, operations };
+    let rule = if key.is_multiple_of(3) { Acl::deny } else { Acl::allow };
+    let from = "2001:db8::/32".parse().ok().filter(|_| key.is_multiple_of(4));
+    let acl = Acl { from, ..rule(Principal::User(name.clone()), resource, operations) };
     match chance.below(4) {
         0 => AccessRequest::SetUser {
             name,

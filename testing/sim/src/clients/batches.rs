@@ -7,10 +7,11 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
 use super::Context;
 use crate::chance::Chance;
+use crate::keys::Marker;
 use crate::oracle::history::FORGED_BEFORE_MS;
 
 /// Number of keys in a compacted channel.
-pub(super) const KEYS: u64 = 12;
+const KEYS: u64 = 12;
 /// The earliest timestamp of a record that is not forged.
 pub(super) const TIME_MS: i64 = 1_700_000_000_000;
 
@@ -23,6 +24,8 @@ pub(super) struct Shape {
     has_tags: bool,
     /// Most records have a delivery time near this one.
     pub(super) due_near: Option<TimestampMs>,
+    /// Each record has it in a header and in its value, and some in their keys.
+    marker: Option<Marker>,
 }
 
 impl Shape {
@@ -30,8 +33,20 @@ impl Shape {
         let (settings, queues) = (context.settings, &context.settings.queues);
         let has_keys =
             settings.tombstones_ms.is_some() || queues.groups.iter().any(|group| group.orders_by_key);
-        Self { has_keys, has_tags: queues.has_filters(), due_near: queues.has_delays.then_some(context.wall) }
+        Self {
+            has_keys,
+            has_tags: queues.has_filters(),
+            due_near: queues.has_delays.then_some(context.wall),
+            marker: context.oracles.encryption.marker,
+        }
     }
+}
+
+/// One of a few keys. Most have no marker, so encrypted records replace plain ones.
+pub(super) fn key(marker: Option<Marker>, chance: &mut Chance) -> Vec<u8> {
+    let number = chance.below(KEYS);
+    let marker = marker.filter(|_| number < KEYS / 4).into_iter().flatten().copied();
+    format!("key {number}").bytes().chain(marker).collect()
 }
 
 /// A delivery time: none, one that many records share, one that has passed, or any in the next two seconds.
@@ -74,15 +89,17 @@ pub(super) fn forged(producer: ProducerStamp, shape: Shape, chance: &mut Chance)
 fn build(
     producer: ProducerStamp,
     records_max: u64,
-    Shape { has_keys, has_tags, due_near }: Shape,
+    Shape { has_keys, has_tags, due_near, marker }: Shape,
     time: TimestampMs,
     chance: &mut Chance,
 ) -> Option<Batch> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let words_max = if !has_keys && chance.one_in(20) { 40 } else { 6 };
     for _ in 0..chance.between(1, records_max) {
-        let key = has_keys.then(|| format!("key {}", chance.below(KEYS)));
-        let value = chance.draw().to_le_bytes().repeat(usize::try_from(chance.between(1, words_max)).ok()?);
+        let key = has_keys.then(|| key(marker, chance));
+        let mut value =
+            chance.draw().to_le_bytes().repeat(usize::try_from(chance.between(1, words_max)).ok()?);
+        value.extend(marker.into_iter().flatten());
         let value = (!has_keys || !chance.one_in(5)).then_some(value.as_slice());
         let due = due_near.and_then(|now| delivery_time(now, chance)).map(|time| time.to_string());
         let header = due.as_ref().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes())));
@@ -92,9 +109,10 @@ fn build(
             _ => "c",
         });
         let tag = tag.map(|tag| (b"tag".as_slice(), Some(tag.as_bytes())));
-        let headers: Vec<_> = tag.into_iter().chain(header).collect();
+        let marked = marker.map(|marker| (marker.as_slice(), None));
+        let headers: Vec<_> = tag.into_iter().chain(header).chain(marked).collect();
         // A batch of six small records is never full.
-        let _taken = builder.push(time, key.as_deref().map(str::as_bytes), value, &headers).ok()?;
+        let _taken = builder.push(time, key.as_deref(), value, &headers).ok()?;
     }
     builder.build(Some(producer)).ok()
 }

@@ -78,11 +78,7 @@ impl Client for Intruder {
         if context.is_idle() && !context.calm {
             if let Some(&kind) = self.missing.last() {
                 let resource = Resource { kind, name: "*".to_owned() };
-                let acl = Acl {
-                    principal: principal(),
-                    resource,
-                    operations: [Operation::Write].into_iter().collect(),
-                };
+                let acl = Acl::allow(principal(), resource, [Operation::Write].into_iter().collect());
                 context.send(self.leader, Request::Access(AccessRequest::Allow(acl)));
             } else if context.settings.transactions.clients > 0 && context.chance.one_in(2) {
                 self.take_ids(context);

@@ -11,7 +11,7 @@ use tidelog_wire::ids::{Generation, TimestampMs};
 use tidelog_wire::protocol::ErrorReply;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits};
 
-use super::batches::{KEYS, TIME_MS};
+use super::batches::{TIME_MS, key};
 use super::protocol::{Call, ClientId, Request, Response};
 use super::{Client, Context};
 use crate::coverage::Seen;
@@ -27,7 +27,7 @@ pub(crate) struct Post {
     pub(crate) generation: Generation,
     pub(crate) key: u64,
     /// Keys and values.
-    records: [(String, [u8; 8]); 2],
+    records: [(Vec<u8>, Vec<u8>); 2],
     /// The logs must know the key up to this time.
     pub(crate) known_until: Micros,
 }
@@ -39,7 +39,8 @@ impl Post {
         [first, second, self.records.as_slice()].map(|records| {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
             for (key, value) in records {
-                let _taken = builder.push(TimestampMs(TIME_MS), Some(key.as_bytes()), Some(value), &[]);
+                let _taken =
+                    builder.push(TimestampMs(TIME_MS), Some(key.as_slice()), Some(value.as_slice()), &[]);
             }
             builder.build(None).map(tidelog_wire::batch::Batch::into_bytes).unwrap_or_default()
         })
@@ -48,7 +49,7 @@ impl Post {
     pub(super) async fn execute(&self, broker: &Broker) -> Result<AppendedRecords, ErrorReply> {
         let records = self.records.each_ref().map(|(key, value)| NewRecord {
             time: Some(TimestampMs(TIME_MS)),
-            key: Some(key.as_bytes().into()),
+            key: Some(key.as_slice().into()),
             value: Some(value.as_slice().into()),
             ..NewRecord::default()
         });
@@ -112,6 +113,10 @@ impl Client for Poster {
     }
 }
 
-fn new_records(context: &mut Context<'_>) -> [(String, [u8; 8]); 2] {
-    [(); 2].map(|()| (format!("key {}", context.chance.below(KEYS)), context.chance.draw().to_le_bytes()))
+fn new_records(context: &mut Context<'_>) -> [(Vec<u8>, Vec<u8>); 2] {
+    let marker = context.oracles.encryption.marker;
+    [(); 2].map(|()| {
+        let (key, value) = (key(marker, context.chance), context.chance.draw().to_le_bytes());
+        (key, value.iter().chain(marker.into_iter().flatten()).copied().collect())
+    })
 }

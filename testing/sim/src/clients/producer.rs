@@ -23,6 +23,7 @@ use super::protocol::{Call, Request, Response, Topic, is_gone, leader_in};
 use super::{Client, Context};
 use crate::chance::Chance;
 use crate::coverage::Seen;
+use crate::keys::{CONTROL, contains};
 use crate::oracle::acknowledged_durability::Stands;
 use crate::oracle::history::{BatchName, Read};
 use crate::oracle::{Oracles, Violation};
@@ -288,7 +289,8 @@ impl Producer {
         };
         let error = match (log, result) {
             (Some(log), Some(Ok(acknowledged))) => {
-                self.acknowledged_in_calm += u64::from(context.calm);
+                // An encrypted run ends only after records that must be encrypted.
+                self.acknowledged_in_calm += u64::from(context.calm && !contains(bytes, CONTROL));
                 return queue.delivered(place, log, &acknowledged, context);
             }
             (_, result) => result.and_then(Result::err).filter(|error| !unknown(error)),

@@ -44,7 +44,7 @@ pub(super) async fn serve(
 ) {
     let pipeline = broker.records().pipeline();
     let session = Arc::<(TransactionSession, ShareSession)>::default();
-    let guest = broker.serve_as(Principal::User(GUEST.to_owned()));
+    let guest = broker.serve_from(Principal::User(GUEST.to_owned()), Some(super::guest::ADDRESS));
     let intruding = broker.serve_as(intruder::principal());
     let forging = intruding.records().pipeline();
     let meter = broker.serve_as(Principal::User(METERED.to_owned())).access().meter();

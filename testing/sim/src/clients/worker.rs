@@ -205,10 +205,12 @@ impl Worker {
 /// Why a job has failed. The message has the separator that a letter puts before it.
 fn report(context: &mut Context<'_>) -> FailureReport {
     let number = context.chance.below(1_000);
+    // Error output often quotes the record.
+    let marker = context.oracles.encryption.marker.map_or(&[][..], |marker| marker).escape_ascii();
     FailureReport {
-        message: format!("error: {number}"),
+        message: format!("error: {number}{marker}"),
         exit_code: context.chance.pick(&[None, Some(1), Some(-9)]).flatten(),
-        output: if context.chance.one_in(2) { format!("line {number}\n") } else { String::new() },
+        output: if context.chance.one_in(2) { format!("line {number}{marker}\n") } else { String::new() },
     }
 }
 

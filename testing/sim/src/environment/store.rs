@@ -4,16 +4,17 @@
 
 use std::future::{Future, ready};
 use std::pin::pin;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use tidelog_archive::{Answer, MemoryObjects, ObjectError, ObjectInfo, Objects};
 use tokio::sync::watch;
 
+use super::scanner::Scanner;
 use crate::chance::Chance;
+use crate::keys::{MARKER, contains};
 
 /// One of so many operations fails. Reads may have another rate.
 const FAILS_ONE_IN: u64 = 12;
@@ -22,6 +23,8 @@ const FAILS_ONE_IN: u64 = 12;
 #[derive(Debug)]
 pub struct Store {
     objects: MemoryObjects,
+    /// The nodes pass the writes to their disks through it as well.
+    pub(crate) scanner: Arc<Scanner>,
     chance: Mutex<Chance>,
     read_fails_one_in: u64,
     calm: AtomicBool,
@@ -43,6 +46,7 @@ impl Store {
         let (calm, is_silent) = Default::default();
         Self {
             objects: MemoryObjects::new(),
+            scanner: Arc::default(),
             chance: Mutex::new(chance),
             read_fails_one_in: FAILS_ONE_IN,
             calm,
@@ -67,6 +71,29 @@ impl Store {
     /// From now on, all operations work.
     pub fn calm_down(&self) {
         self.calm.store(true, Ordering::Relaxed);
+    }
+
+    /// The names of all objects.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        let listed = at_once(self.objects.list("")).and_then(Result::ok).unwrap_or_default();
+        listed.into_iter().map(|object| object.name).collect()
+    }
+
+    /// The objects that contain [`MARKER`].
+    #[must_use]
+    pub fn marked_objects(&self) -> Vec<String> {
+        let content = |name: &str| at_once(self.objects.get(name, u64::MAX))?.ok();
+        self.names()
+            .into_iter()
+            .filter(|name| content(name).is_none_or(|bytes| contains(&bytes, MARKER)))
+            .collect()
+    }
+
+    /// The first write of its cluster that had [`MARKER`], or that has archived a segment before its key.
+    #[must_use]
+    pub fn forbidden_write(&self) -> Option<String> {
+        self.scanner.check().err().map(|violation| violation.to_string())
     }
 
     fn fate(&self, fails_one_in: u64) -> Fate {
@@ -110,7 +137,10 @@ impl Store {
 
 impl Objects for Store {
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
-        self.carry_out(name, FAILS_ONE_IN, || self.objects.put(name, content))
+        self.carry_out(name, FAILS_ONE_IN, || {
+            self.scanner.stored(name, &content);
+            self.objects.put(name, content)
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {

@@ -5,6 +5,7 @@
 //! order. They do not change the simulated cluster.
 
 mod coverage;
+mod encryption;
 mod generations;
 mod queues;
 mod removals;
@@ -303,6 +304,7 @@ impl World {
         for write in demands.persists.iter().flat_map(|persist| &persist.writes) {
             self.oracles.leader_append_only.writes(node, write)?;
             self.oracles.election_safety.writes(write.group, &write.entries);
+            self.record_proposals(node, write)?;
         }
         for committed in &demands.committed {
             for (index, of) in &committed.entries {
@@ -434,7 +436,9 @@ impl World {
         let mut outcomes = outcomes.iter();
         for committed in entries {
             // An entry of raft itself has no command, and so no outcome.
-            let command = decode(group, &committed.entry).ok().flatten();
+            let mut command = decode(group, &committed.entry).ok().flatten();
+            let stored_bytes =
+                command.as_mut().and_then(encryption::batch_of).map_or(0, |(_, batch)| batch.len());
             let outcome = command.as_ref().and_then(|_| outcomes.next());
             let outcome_hash = xxh3_64(format!("{outcome:?}").as_bytes());
             let hash = lies(&committed.entry).hash ^ committed.term.get();
@@ -444,6 +448,9 @@ impl World {
                 self.record_committed(group, committed, command.as_ref())?;
             }
             if let Some(outcome) = outcome {
+                command
+                    .iter_mut()
+                    .try_for_each(|command| self.decrypt_command(command, outcome, is_first))?;
                 self.coverage.add(Seen::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
                 if matches!(outcome, Outcome::GroupSplit { .. }) {
                     self.disturb_split(node);
@@ -452,7 +459,8 @@ impl World {
                 self.record_compaction(command.as_ref(), outcome)?;
                 if let Some(command) = command.as_ref().filter(|_| is_first) {
                     self.record_scaling(node, group, committed, command, outcome)?;
-                    self.record_removals(command, outcome)?;
+                    self.record_removals(command, outcome, stored_bytes)?;
+                    self.disturb_keys(node, command);
                     self.follow_directories(command, outcome);
                     self.record_transactions(group, command, outcome)?;
                     self.record_queues(committed, command, outcome)?;
@@ -461,6 +469,11 @@ impl World {
                     }
                 }
             }
+        }
+        if let Some((keys, handle)) =
+            self.keys.as_ref().zip(self.handle(node)).filter(|_| group == GroupId::META)
+        {
+            keys.check_kept(&handle.catalogue())?;
         }
         let last = entries.last().map_or(0, |committed| committed.index.get());
         let fields = [("node", node.get()), ("group", group.get()), ("index", last)];

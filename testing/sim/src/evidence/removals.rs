@@ -40,7 +40,12 @@ impl World {
     }
 
     /// The first replica has applied an entry. The checkers of queues do not know it yet.
-    pub(super) fn record_removals(&mut self, command: &Command, outcome: &Outcome) -> Result<()> {
+    pub(super) fn record_removals(
+        &mut self,
+        command: &Command,
+        outcome: &Outcome,
+        stored_bytes: usize,
+    ) -> Result<()> {
         let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
         match (command, outcome) {
             (
@@ -52,7 +57,7 @@ impl World {
                 Outcome::Appended { base_offset, last_offset, append_time, duplicate: false, .. },
             ) => {
                 let offsets = *base_offset..last_offset.plus(1);
-                checker.appended(*log, offsets, content(batch), wide(batch.len()), *append_time, now);
+                checker.appended(*log, offsets, content(batch), wide(stored_bytes), *append_time, now);
             }
             (Command::Log { command: LogCommand::SetLocalStart { .. }, .. }, Outcome::LogStartSet { .. }) => {
                 self.coverage.note(Seen::OnlyArchived);

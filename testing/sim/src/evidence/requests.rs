@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tidelog_broker::{BrokerError, Fetched, ProposeError};
 use tidelog_state::channels::ChannelState;
-use tidelog_wire::access::Principal;
+use tidelog_wire::access::{Effect, Principal};
 use tidelog_wire::batch::CHAIN_FROM;
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
 use tidelog_wire::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
@@ -64,8 +64,8 @@ impl World {
             }
             Request::Post(post) => self.oracles.idempotency.sent(posted(post)),
             Request::Access(change) => {
-                if let Some(right) = right_of_guest(change) {
-                    self.oracles.permissions.right.begins(call.number, right, began);
+                if let Some((effect, exists)) = rule_of_guest(change) {
+                    self.oracles.permissions.rule(effect).begins(call.number, exists, began);
                 }
             }
             Request::Group(group, GroupRequest::Commit { topic, partitions, position, .. }) => {
@@ -125,7 +125,11 @@ impl World {
     fn record_ending(&mut self, call: &Call, ending: Ending) {
         let now = self.schedule.now();
         match &call.request {
-            Request::Access(_) => self.oracles.permissions.right.ends(call.number, ending, now),
+            Request::Access(change) => {
+                if let Some((effect, _)) = rule_of_guest(change) {
+                    self.oracles.permissions.rule(effect).ends(call.number, ending, now);
+                }
+            }
             Request::Group(group, GroupRequest::Commit { partitions, .. }) => {
                 for share in partitions {
                     self.oracles.committed_offsets.of(group, share.partition).ends(call.number, ending, now);
@@ -222,6 +226,8 @@ impl World {
             BrokerError::DamagedRange { .. }
             | BrokerError::UnreadableRange { .. }
             | BrokerError::ReadFailed { .. }
+            | BrokerError::UnknownKey { .. }
+            | BrokerError::WrongTag { .. }
             | BrokerError::NotArchived { .. } => {
                 return Err(Violation::of("committed data is readable", format!("node {node}: {error}")));
             }
@@ -319,11 +325,11 @@ fn must_release(beat: &ConsumerGroupHeartbeatRequest, assigned: Option<BTreeSet<
     })
 }
 
-/// The right that a change leaves to the guest. `None` if it is about another user.
-fn right_of_guest(change: &AccessRequest) -> Option<bool> {
+/// The guest's rule that a change is about, and whether it exists afterwards. `None` if it is about another user.
+fn rule_of_guest(change: &AccessRequest) -> Option<(Effect, bool)> {
     let (AccessRequest::Allow(acl) | AccessRequest::Withdraw(acl)) = change else { return None };
     let is_guest = matches!(&acl.principal, Principal::User(name) if name == GUEST);
-    is_guest.then_some(matches!(change, AccessRequest::Allow(_)))
+    is_guest.then_some((acl.effect, matches!(change, AccessRequest::Allow(_))))
 }
 
 /// What a response says about a commit, or about a change of a right.

@@ -11,7 +11,7 @@ use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
 use crate::coverage::Seen;
 use crate::node::{CLUSTER, DATA};
 use crate::oracle::chain_agreement::ChainAgreement;
-use crate::oracle::segments::{Segment, is_sealed, walk};
+use crate::oracle::segments::{Segment, intact_batches, is_sealed, walk};
 use crate::oracle::{Result, Violation, offset_density};
 use crate::world::World;
 
@@ -24,6 +24,7 @@ impl World {
         for (log, base, path) in self.segment_files(node) {
             // At the end of the run, all replicas are compared.
             if base < self.oracles.compaction.may_lack(log) {
+                self.record_salts(node, log, &path)?;
                 continue;
             }
             let Some(state) = self.nodes.get_mut(&node) else { return Ok(()) };
@@ -46,6 +47,16 @@ impl World {
         Ok(())
     }
 
+    /// Checks the salts in a segment that compaction may have changed.
+    fn record_salts(&mut self, node: NodeId, log: LogId, path: &Path) -> Result<()> {
+        let Some(state) = self.nodes.get(&node).filter(|_| self.keys.is_some()) else { return Ok(()) };
+        let bytes = Bytes::from(read_whole(&state.disk, path, FILE_BYTES_MAX).unwrap_or_default());
+        for batch in intact_batches(&bytes) {
+            self.coverage.add(Seen::EncryptedAgain, u64::from(self.oracles.encryption.salted(log, &batch)?));
+        }
+        Ok(())
+    }
+
     pub(crate) fn record_segment(
         &mut self,
         node: NodeId,
@@ -54,7 +65,7 @@ impl World {
         bytes: &Bytes,
     ) -> Result<Segment> {
         let place = || format!("segment {base} of log {log} on node {node}");
-        let segment = walk(CLUSTER, bytes)
+        let segment = walk(CLUSTER, bytes, &mut self.oracles.encryption)
             .map_err(|why| Violation::of("stored data is valid", format!("{}: {why}", place())))?;
         self.oracles.generation_isolation.lies(node, log.generation, segment.header.log)?;
         let mut next = base;

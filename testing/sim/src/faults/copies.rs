@@ -22,6 +22,7 @@ use tidelog_node::runtime::{NodeHandle, Start};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use crate::coverage::Seen;
+use crate::keys::{MASTERS_MAX, master_keys};
 use crate::node::SimNode;
 use crate::settings::OperatorKind;
 use crate::world::World;
@@ -67,6 +68,8 @@ impl World {
         self.oracles.amnesia.outdated(node, next_session);
         if let Some(state) = self.nodes.get_mut(&node) {
             state.disk = copy.disk;
+            // The copy may have missed rotations.
+            state.master_keys = self.keys.as_ref().map(|_| master_keys(0..MASTERS_MAX));
             state.start = Start::Resume;
             state.has_lost = true;
             state.forgot.extend(forgot.into_iter().chain(copy.forgot));

@@ -7,6 +7,7 @@ pub(crate) mod copies;
 mod disks;
 pub(crate) mod focus;
 mod founding;
+pub(crate) mod keys;
 pub(crate) mod operator;
 pub(crate) mod scaling;
 mod second_machine;

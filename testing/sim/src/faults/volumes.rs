@@ -21,6 +21,7 @@ use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
 use super::operator::RETIRED;
 use crate::coverage::Seen;
+use crate::keys::{MASTERS_MAX, master_keys};
 use crate::node::{FREE_BYTES, Report, SimNode};
 use crate::oracle::Violation;
 use crate::schedule::Micros;
@@ -156,6 +157,8 @@ impl World {
         let plan = FoundingPlan { hosts: self.nodes.keys().copied().collect(), ..FoundingPlan::default() };
         let machine = SimNode {
             ahead_ms: Arc::clone(&state.ahead_ms),
+            // A retired directory may have missed rotations.
+            master_keys: (kind == Kind::Retired && self.keys.is_some()).then(|| master_keys(0..MASTERS_MAX)),
             ..SimNode::new(node, disk, Start::ByRule(plan))
         };
         let until = self.schedule.now().after(length_micros);
@@ -248,6 +251,11 @@ impl World {
         disk.crash(Crash::ProcessOnly);
         disk.set_free_bytes(FREE_BYTES);
         self.volumes.shelf.insert(node, (old, disk));
+    }
+
+    /// Whether the cluster has removed the node.
+    pub(super) fn is_forgotten(&self, node: NodeId) -> bool {
+        self.volumes.joined.get(&node) == Some(&None)
     }
 
     /// Whether the cluster has removed the node, or has admitted another directory than the one that runs.

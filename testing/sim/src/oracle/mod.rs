@@ -35,6 +35,7 @@
 //! | [`transactions`] | a transaction is visible completely and once, or not at all |
 //! | [`queues`] | a record is delivered until it is accepted or given up, and never after a confirmed accept |
 //! | [`backups`] | a restored backup has everything that was acknowledged before it, and no part of a transaction |
+//! | [`encryption`] | no file has a plain record, no salt is used twice, and no key is used before it is durable |
 //! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
 //! | [`broker::idempotency`] | an append with an idempotency key is stored once |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
@@ -50,6 +51,7 @@ pub(crate) mod chain_agreement;
 pub(crate) mod compaction;
 pub(crate) mod continuation;
 pub(crate) mod cursors;
+pub(crate) mod encryption;
 pub(crate) mod exactly_once;
 pub(crate) mod full_redundancy;
 pub(crate) mod generation_isolation;
@@ -134,6 +136,7 @@ pub(crate) struct Oracles {
     pub(crate) transactions: transactions::Transactions,
     pub(crate) queues: queues::Queues,
     pub(crate) backups: backups::Backups,
+    pub(crate) encryption: encryption::Encryption,
 }
 
 impl Oracles {

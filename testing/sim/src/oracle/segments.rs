@@ -8,9 +8,11 @@ use tidelog_engine::segment::footer::{FOOTER_BYTES, Footer};
 use tidelog_engine::segment::frame::{FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES, chain_after};
 use tidelog_engine::segment::header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use tidelog_engine::storage::Position;
-use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits};
+use tidelog_wire::batch::{Batch, BatchLimits, CHAIN_FROM, StoredBatch};
 use tidelog_wire::ids::{Chain, ClusterId};
+use tidelog_wire::lengths::{narrow, wide};
 
+use super::encryption::Encryption;
 use super::history::{Read, read_of};
 
 /// A parsed segment file.
@@ -37,11 +39,15 @@ pub(crate) fn is_sealed(cluster: ClusterId, bytes: &[u8]) -> bool {
     frames_end(&header, cluster, bytes).1
 }
 
-/// Parses and verifies a segment file.
+/// Parses and verifies a segment file. Chains cover the stored bytes, and all else the decrypted ones.
 ///
 /// # Errors
 /// Describes the first invalid part of the file and its position.
-pub(crate) fn walk(cluster: ClusterId, bytes: &Bytes) -> Result<Segment, String> {
+pub(crate) fn walk(
+    cluster: ClusterId,
+    bytes: &Bytes,
+    encryption: &mut Encryption,
+) -> Result<Segment, String> {
     let header = SegmentHeader::decode(bytes).map_err(|fault| fault.to_string())?;
     let tag = LogTag::of(cluster, header.log);
     let (end, sealed) = frames_end(&header, cluster, bytes);
@@ -61,20 +67,35 @@ pub(crate) fn walk(cluster: ClusterId, bytes: &Bytes) -> Result<Segment, String>
         let prefix = batch_bytes.get(..PREFIX_BYTES).unwrap_or_default();
         let position = Position(u64::try_from(at).unwrap_or(u64::MAX));
         frame.verify(position, prefix, tag).map_err(|fault| wrong(&fault))?;
-        let batch = match AnyBatch::parse(batch_bytes.clone(), BatchLimits::CAP) {
-            Ok(batch) if batch.is_control() => Ok(Batch::copied(batch)),
-            Ok(batch) if batch.is_transactional() => {
-                Batch::parse_transactional(batch_bytes, BatchLimits::CAP)
+        let stored =
+            StoredBatch::parse(batch_bytes.clone(), BatchLimits::CAP).map_err(|fault| wrong(&fault))?;
+        let batch = match encryption.decrypt(header.log, stored).map_err(|fault| wrong(&fault))? {
+            batch if batch.is_control() => Ok(Batch::copied(batch)),
+            batch if batch.is_transactional() => {
+                Batch::parse_transactional(batch.bytes().clone(), BatchLimits::CAP)
             }
-            Ok(_) | Err(_) => Batch::parse(batch_bytes, BatchLimits::CAP),
+            batch => Batch::parse(batch.bytes().clone(), BatchLimits::CAP),
         };
         let batch = batch.map_err(|fault| wrong(&fault))?;
         let read = read_of(batch.as_ref()).ok_or_else(|| wrong(&"the batch has no offset"))?;
-        chain = chain_after(chain, read.first, &[batch.chain_input()]);
+        chain = chain_after(chain, read.first, &[batch_bytes.get(CHAIN_FROM..).unwrap_or_default()]);
         frames.push(Frame { read, said: frame.chain, computed: chain });
         at = usize::try_from(frame.end(position).get()).map_err(|fault| wrong(&fault))?;
     }
     Ok(Segment { header, frames, sealed })
+}
+
+/// The batches of a segment file up to its first damage. It may be compacted. Other files have none.
+pub(crate) fn intact_batches(bytes: &Bytes) -> impl Iterator<Item = StoredBatch> {
+    let mut next = SegmentHeader::decode(bytes).ok().map(|_| SEGMENT_HEADER_BYTES);
+    std::iter::from_fn(move || {
+        let at = next.take()?;
+        let rest = bytes.get(at..)?;
+        let frame = FrameHeader::decode(rest).ok()?;
+        let batch = rest.get(FRAME_HEADER_BYTES..narrow(frame.frame_len.into()))?;
+        next = Some(narrow(frame.end(Position(wide(at))).get()));
+        StoredBatch::parse(bytes.slice_ref(batch), BatchLimits::CAP).ok()
+    })
 }
 
 /// The position where the frames end, and whether the file has a footer.

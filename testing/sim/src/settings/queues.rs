@@ -139,11 +139,7 @@ impl ShareGroup {
             [(Operation::Read, channel_name(self.channel)), (Operation::Write, DEAD_LETTERS.to_owned())];
         let rule = |(operation, name)| {
             let resource = Resource { kind: ResourceKind::Channel, name };
-            Some(Acl {
-                principal: self.principal()?,
-                resource,
-                operations: [operation].into_iter().collect(),
-            })
+            Some(Acl::allow(self.principal()?, resource, [operation].into_iter().collect()))
         };
         needed.into_iter().filter_map(rule).collect()
     }

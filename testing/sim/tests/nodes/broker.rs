@@ -35,7 +35,7 @@ impl Cluster {
         Arc::clone(&self.nodes[number].running.as_ref().unwrap().broker)
     }
 
-    fn with_archive() -> Self {
+    fn archiving() -> Self {
         let mut cluster = Self::new(1);
         (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
         cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
@@ -171,7 +171,7 @@ fn a_search_by_time_finds_a_record_that_a_snapshot_moves_to_the_archive() {
     const TIME: TimestampMs = TimestampMs(1_000);
     // Some operations of the simulated store fail, and their searches with them. So many can ask the archive at once.
     const SEARCHES: usize = 16;
-    Cluster::with_archive().play(async |cluster| {
+    Cluster::archiving().play(async |cluster| {
         let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         let start = |cluster: &Cluster, number| cluster.node(number).reader(log).map(|reader| reader.start());
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch_at(TIME, 3) };
@@ -319,7 +319,7 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
 /// its client that they are lost.
 #[test]
 fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
-    Cluster::with_archive().play(async |cluster| {
+    Cluster::archiving().play(async |cluster| {
         let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         cluster.cut(0, 2);
         cluster.cut(1, 2);
@@ -348,7 +348,7 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
 /// new records came only after the time limit of the request.
 #[test]
 fn a_silent_store_does_not_delay_the_new_records_of_a_fetch() {
-    Cluster::with_archive().play(async |cluster| {
+    Cluster::archiving().play(async |cluster| {
         let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         cluster.store.as_ref().unwrap().fall_silent();
         let isolation = Isolation::Uncommitted;
@@ -401,7 +401,7 @@ fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
 /// Story: questions to a silent store kept all turns. So nobody got the records that the node had in its cache.
 #[test]
 fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
-    Cluster::with_archive().play(async |cluster| {
+    Cluster::archiving().play(async |cluster| {
         let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
         let read = async || broker.records().fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0);
@@ -434,7 +434,7 @@ impl ResponseBudget for Held {
 /// consumers of a small node.
 #[test]
 fn a_fetch_that_waits_for_a_silent_store_holds_no_memory() {
-    Cluster::with_archive().play(async |cluster| {
+    Cluster::archiving().play(async |cluster| {
         let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         cluster.store.as_ref().unwrap().fall_silent();
         let (oldest, mut budget) = ([from(log, Offset(0), Isolation::Uncommitted)], Held::default());
@@ -482,7 +482,7 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
 /// old transactions held the memory of all consumers while the store was silent.
 #[test]
 fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
-    Cluster::with_archive().with_ordered_messages().play(async |cluster| {
+    Cluster::archiving().with_ordered_messages().play(async |cluster| {
         cluster.begin_settled().await;
         let broker = cluster.broker(2);
         let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
@@ -541,7 +541,7 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
 /// healthy until a daily drill chose that segment by chance.
 #[test]
 fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
-    let mut cluster = Cluster::with_archive();
+    let mut cluster = Cluster::archiving();
     cluster.settings.drill_micros = 86_400_000_000;
     cluster.play(async |cluster| {
         let ((_, log), leader) = (cluster.begin_with_archived_records().await, cluster.broker(1));
@@ -629,7 +629,7 @@ fn a_node_catches_up_before_its_metadata_lacks_a_channel() {
 #[test]
 fn any_node_searches_the_archive_and_one_that_is_cut_off_does_not_report_an_empty_channel() {
     use protocol::{Search, SearchAnswer, SearchRequest};
-    Cluster::with_archive().play(async |cluster| {
+    Cluster::archiving().play(async |cluster| {
         let (_, log) = cluster.begin_with_archived_records().await;
         let step = async |broker: Arc<Broker>, search: &mut Search| {
             let answer = broker.records().answer_search(SearchRequest::Step(Box::new(search.clone()))).await;

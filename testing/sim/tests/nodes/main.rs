@@ -10,6 +10,10 @@ mod broker;
 mod bugs;
 mod clocks;
 mod copies;
+mod denials;
+mod encrypted_archive;
+mod encrypted_records;
+mod encryption;
 mod entry_repair;
 mod events;
 mod forwarding;
@@ -17,6 +21,7 @@ mod founding;
 mod headers;
 mod health;
 mod isolation;
+mod keyring;
 mod lost_replicas;
 mod merges;
 mod missed_splits;
@@ -49,7 +54,7 @@ use tidelog_sim::environment::processes::{Process, Processes};
 use tidelog_sim::environment::store::Store;
 use tidelog_sim::node::{Report, SimNode};
 use tidelog_sim::schedule::Micros;
-use tidelog_sim::settings::{ScalingSettings, Settings};
+use tidelog_sim::settings::{EncryptionSettings, ScalingSettings, Settings};
 use tidelog_state::channels::{ChannelState, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::Outcome;
@@ -91,6 +96,7 @@ impl Cluster {
         (settings.network.loss_permille, settings.network.repeat_permille) = (0, 0);
         (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
         settings.scaling = ScalingSettings::default();
+        settings.encryption = EncryptionSettings::default();
         let processes = Processes::new(chance.fork(1), settings.disk_micros);
         let links = Links::new(chance.fork(2), settings.network);
         let voters: Vec<NodeId> = (0..size).map(NodeId).collect();
@@ -182,6 +188,7 @@ impl Cluster {
     fn play(mut self, scenario: impl AsyncFnOnce(&mut Self)) {
         let (processes, links, started) =
             (Arc::clone(&self.processes), Arc::clone(&self.links), Arc::clone(&self.started));
+        let disks: Vec<SimDisk> = self.nodes.iter().map(|node| node.disk.clone()).collect();
         {
             let mut test = pin!(scenario(&mut self));
             let mut context = Context::from_waker(Waker::noop());
@@ -190,7 +197,7 @@ impl Cluster {
                 links.tend(now);
                 for (process, report) in processes.run(Micros(now.0 + STEP_MICROS)) {
                     let has_failed = matches!(report, Report::NotStarted(_) | Report::Fatal(_));
-                    assert!(!has_failed, "{report:?}");
+                    assert!(!has_failed || disks.iter().any(SimDisk::is_stopped), "{report:?}");
                     if let Report::Started(handle) = report {
                         started.lock().unwrap().insert(process, handle);
                     }

@@ -138,7 +138,7 @@ fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
     Cluster::new(1).play(async |cluster| {
         let (_, log) = cluster.begin_upgraded().await;
         let (principal, resource) = ("user:eve".parse().unwrap(), "channel:orders".parse().unwrap());
-        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        let acl = Acl::allow(principal, resource, [Operation::Write].into_iter().collect());
         cluster.broker(0).access().answer(AccessRequest::Allow(acl)).await.unwrap();
         cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
         let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
@@ -163,7 +163,7 @@ fn a_refused_transactional_id_is_in_the_verdict() {
     Cluster::new(1).play(async |cluster| {
         cluster.begin_upgraded().await;
         let (principal, resource) = ("user:ann".parse().unwrap(), "transaction:bank".parse().unwrap());
-        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        let acl = Acl::allow(principal, resource, [Operation::Write].into_iter().collect());
         cluster.broker(0).access().answer(AccessRequest::Allow(acl)).await.unwrap();
         cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
         let ann = cluster.broker(1).serve_as(Principal::User("ann".to_owned()));
@@ -234,7 +234,7 @@ async fn is_forgeable(cluster: &Cluster, log: LogId, producer: ProducerEpoch) ->
 impl Cluster {
     async fn let_all_users_write(&self) {
         let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
-        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        let acl = Acl::allow(principal, resource, [Operation::Write].into_iter().collect());
         self.retried(async || {
             self.broker(0).call(Request::Access(AccessRequest::Allow(acl.clone())), Bytes::new()).await
         })

@@ -20,8 +20,27 @@ export function login () {
   if (!file) {
     return {}
   }
-  const { ca, mechanism, user: username, password } = JSON.parse(readFileSync(file))
-  return { tls: { ca: readFileSync(ca) }, sasl: { mechanism, username, password } }
+  const { ca, mechanism, user: username, password, token_url: url } = JSON.parse(readFileSync(file))
+  const token = () => fetchToken(url, btoa(`${username}:${password}`))
+  // Each of the two clients has its own name for the callback.
+  const credentials = url ? { token, oauthBearerProvider: async () => ({ value: await token() }) } : { username, password }
+  return { tls: { ca: readFileSync(ca) }, sasl: { mechanism, ...credentials } }
+}
+
+/** Gets a token by client credentials. Retries while the provider restarts. */
+async function fetchToken (url, basic) {
+  const body = new URLSearchParams({ grant_type: 'client_credentials' })
+  for (let left = 200; ; left--) {
+    try {
+      const answer = await fetch(url, { method: 'POST', headers: { authorization: `Basic ${basic}` }, body })
+      return (await answer.json()).access_token
+    } catch (error) {
+      if (left === 0) {
+        throw error
+      }
+      await sleep(POLL_MS)
+    }
+  }
 }
 
 /** Answers until the standard input ends. */

@@ -1,11 +1,12 @@
 //! `tidelog acl`: what clients may do.
 //!
-//! A rule allows a principal operations on a resource. Rules for the same two are merged.
+//! A rule allows or denies a principal operations on a resource. Rules that differ only in their operations are merged.
+//! Denials have a list of their own, because a script that ignores new fields would take them for allowances.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tidelog_client::Client;
-use tidelog_wire::access::{Acl, Operation, Operations, Principal, Resource};
+use tidelog_wire::access::{Acl, AddressRange, Effect, Operation, Operations, Principal, Resource};
 
 use crate::error::{CliError, Result};
 use crate::output::{Output, row, table};
@@ -13,18 +14,18 @@ use crate::output::{Output, row, table};
 /// The commands for permissions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Permission {
-    /// Allows a client operations, in addition to what it may do already.
+    /// Allows a client operations, in addition to what it may do already; with `--deny`, denies them.
     Add(Rule),
     /// Lists all permissions.
     List,
-    /// Takes operations away from a client; `all` removes the whole rule.
+    /// Takes operations out of a rule; `all` removes the whole rule.
     Remove(Rule),
 }
 
 /// A rule on the command line.
 #[derive(Debug, Args)]
 pub(crate) struct Rule {
-    /// The client: `user:NAME`, `client:NAME` (the holder of a certificate) or `anonymous`. `user:*`
+    /// The client: `user:NAME`, `role:NAME` (in a token), `client:NAME` (the holder of a certificate) or `anonymous`. `user:*`
     /// stands for all users.
     principal: Principal,
     /// A list such as `read,write`, or `all`. Operations: read, write, create, delete, alter, describe,
@@ -34,16 +35,34 @@ pub(crate) struct Rule {
     /// `channel:NAME`, `group:NAME` (a consumer group), `transaction:NAME` (a transactional id) or
     /// `cluster`. A `*` at the end of a name stands for any rest.
     resource: Resource,
+    /// The rule denies exactly these operations, whatever other rules allow. `access.admins` are exempt.
+    #[arg(long)]
+    deny: bool,
+    /// The rule holds only for clients at this IP address, or in a network such as `10.0.0.0/8`.
+    #[arg(long, value_name = "ADDRESSES")]
+    from: Option<AddressRange>,
 }
 
-/// A rule as a row of a table.
-fn cells(acl: &Acl) -> Vec<String> {
-    let operations = match acl.operations.len() {
-        0 => "none".to_owned(),
-        all if all == Operation::ALL.len() => "all".to_owned(),
-        _ => names(acl).join(","),
+/// The table has the effects and ranges only if a rule needs them.
+fn list(acls: &[Acl], output: &Output) {
+    let text = if acls.iter().all(|acl| acl.effect == Effect::Allow && acl.from.is_none()) {
+        let cells = |acl: &Acl| row(&[&acl.principal, &Operation::list_text(&acl.operations), &acl.resource]);
+        table(&["principal", "operations", "resource"], acls.iter().map(cells))
+    } else {
+        let cells = |acl: &Acl| {
+            let from = acl.from.map_or_else(|| "anywhere".to_owned(), |range| range.to_string());
+            row(&[
+                &acl.effect.name(),
+                &acl.principal,
+                &Operation::list_text(&acl.operations),
+                &acl.resource,
+                &from,
+            ])
+        };
+        table(&["effect", "principal", "operations", "resource", "from"], acls.iter().map(cells))
     };
-    row(&[&acl.principal, &operations, &acl.resource])
+    let with = |effect| acls.iter().filter(|acl| acl.effect == effect).map(json).collect::<Vec<_>>();
+    output.show(&text, &json!({ "acls": with(Effect::Allow), "denials": with(Effect::Deny) }));
 }
 
 fn names(acl: &Acl) -> Vec<&'static str> {
@@ -52,34 +71,30 @@ fn names(acl: &Acl) -> Vec<&'static str> {
 
 fn json(acl: &Acl) -> Value {
     let (principal, resource) = (acl.principal.to_string(), acl.resource.to_string());
-    json!({ "principal": principal, "operations": names(acl), "resource": resource })
+    let fields =
+        [("principal", json!(principal)), ("operations", json!(names(acl))), ("resource", json!(resource))];
+    fields.into_iter().chain(acl.from.map(|range| ("from", json!(range.to_string())))).collect()
 }
 
-/// Prints what the client may do with the resource after a change. The warning says why the rule has no
-/// effect yet.
+/// Prints a rule after a change. The warning says why it may have no effect.
 fn show(acl: &Acl, warning: Option<&str>, output: &Output) {
-    output.show_with_warning(&cells(acl).join(" "), json(acl), warning);
+    output.show_with_warning(&acl.to_string(), json(acl), warning);
 }
 
 pub(crate) async fn run(command: Permission, client: &Client, output: &Output) -> Result<()> {
     match command {
         Permission::Add(rule) => {
             let acl = rule.acl();
-            client.allow(acl.clone()).await?;
-            let warning = missing_user(client, &acl.principal).await?;
+            client.add_rule(acl.clone()).await?;
+            let warning = warning(client, &acl).await?;
             show(&present(client, acl).await?, warning.as_deref(), output);
         }
-        Permission::List => {
-            let acls = client.acls().await?;
-            let text = table(&["principal", "operations", "resource"], acls.iter().map(cells));
-            output.show(&text, &json!({ "acls": acls.iter().map(json).collect::<Vec<_>>() }));
-        }
+        Permission::List => list(&client.acls().await?, output),
         Permission::Remove(rule) => {
             let acl = rule.acl();
             // The removal of a missing rule succeeds, so that the client can repeat it.
             if present(client, acl.clone()).await?.operations.is_empty() {
-                let Acl { principal, resource, .. } = acl;
-                return Err(CliError::NoRule { principal, resource });
+                return Err(CliError::NoRule { rule: Box::new(acl.key()) });
             }
             client.withdraw(acl.clone()).await?;
             show(&present(client, acl).await?, None, output);
@@ -90,22 +105,40 @@ pub(crate) async fn run(command: Permission, client: &Client, output: &Output) -
 
 impl Rule {
     fn acl(self) -> Acl {
-        Acl { principal: self.principal, resource: self.resource, operations: self.operations }
+        let Self { principal, operations, resource, deny, from } = self;
+        Acl { principal, resource, operations, effect: if deny { Effect::Deny } else { Effect::Allow }, from }
     }
 }
 
-/// The rule for the principal and the resource of `acl`, as the cluster has it now.
+/// The rule with the key of `acl`, as the cluster has it now.
 async fn present(client: &Client, acl: Acl) -> Result<Acl> {
-    let is_same = |known: &Acl| known.principal == acl.principal && known.resource == acl.resource;
+    let is_same = |known: &Acl| known.key() == acl.key();
     let known = client.acls().await?.into_iter().find(is_same);
     Ok(known.unwrap_or_else(|| Acl { operations: Operations::new(), ..acl }))
 }
 
-/// A warning if the rule is for a user that does not exist, for example because of a typing error.
-async fn missing_user(client: &Client, principal: &Principal) -> Result<Option<String>> {
-    let Principal::User(name) = principal else { return Ok(None) };
+/// A warning if another rule or the configuration wins, or if the user does not exist, for example because of a typing error.
+async fn warning(client: &Client, acl: &Acl) -> Result<Option<String>> {
+    let wins = |other: &Acl| {
+        (acl.effect, other.effect) == (Effect::Allow, Effect::Deny)
+            && (other.from.is_none() || other.from == acl.from)
+            && other.principal.covers(&acl.principal)
+            && other.resource.covers(acl.resource.kind, &acl.resource.name)
+            && !other.operations.is_disjoint(&acl.operations)
+    };
+    if let Some(denial) = client.acls().await?.into_iter().find(wins) {
+        return Ok(Some(format!("the rule `{denial}` wins: lift it with `tidelog acl remove`")));
+    }
+    if acl.effect == Effect::Deny && matches!(acl.principal, Principal::Anonymous | Principal::Client(_)) {
+        return Ok(Some(
+            "no denial holds for `access.admins`, which are `anonymous` and `client:*` by default".to_owned(),
+        ));
+    }
+    let Principal::User(name) = &acl.principal else { return Ok(None) };
     if name.ends_with('*') || client.users().await?.contains(name) {
         return Ok(None);
     }
-    Ok(Some(format!("there is no user {name} yet: add it with `tidelog user set {name}`")))
+    Ok(Some(format!(
+        "there is no user {name} yet: add it with `tidelog user set {name}`, unless it logs in with a token"
+    )))
 }

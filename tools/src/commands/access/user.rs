@@ -11,7 +11,7 @@ use console::Term;
 use serde_json::json;
 use tidelog_client::Client;
 use tidelog_tls::scram;
-use tidelog_wire::access::Principal;
+use tidelog_wire::access::{Effect, Principal};
 
 use crate::confirm::{self, Consent, fact};
 use crate::error::{CliError, Result};
@@ -68,7 +68,9 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
             }
             if consent.is_needed() {
                 let (user, acls) = (Principal::User(name.clone()), fact(client.acls()).await);
-                let rules = acls.map(|acls| acls.iter().filter(|acl| acl.principal == user).count());
+                let rules = acls.map(|acls| {
+                    acls.iter().filter(|acl| acl.principal == user && acl.effect == Effect::Allow).count()
+                });
                 let facts =
                     vec![("deletes", rules.map(|rules| format!("the password and {rules} permissions")))];
                 confirm::ask(client, format!("Remove user {name}, and close its connections"), facts).await?;

@@ -1,6 +1,6 @@
 //! The bundle of one machine: a tar file with the configuration of its node, certificates and keys.
 //!
-//! `init` writes it and `install` reads it. It has no key of an authority and no password.
+//! `init` writes it and `install` reads it. It has no key of an authority and no password. It may have the master keys.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -9,6 +9,7 @@ use std::path::Path;
 use tidelog_wire::lengths::wide;
 
 use crate::error::{CliError, Result};
+use crate::master_keys;
 
 /// The configuration. All other paths in it count from its directory.
 pub(super) const CONFIG: &str = "config.toml";
@@ -25,15 +26,20 @@ const BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Bundle(BTreeMap<&'static str, String>);
 
-/// All files of a bundle. The configuration is the last one.
-pub(super) fn names() -> impl Iterator<Item = &'static str> {
+/// The files of every bundle. The configuration is the last one.
+fn names() -> impl Iterator<Item = &'static str> {
     NODE_FILES.into_iter().chain(HOST_FILES).chain([FIRST_USERS, CONFIG])
 }
 
 impl Bundle {
     /// `texts` are in the order of [`names`].
-    pub(super) fn of(texts: [String; 7]) -> Self {
-        Self(names().zip(texts).collect())
+    pub(super) fn of(texts: [String; 7], keys: Option<String>) -> Self {
+        Self(names().zip(texts).chain(keys.map(|keys| (master_keys::FILE, keys))).collect())
+    }
+
+    /// The files of this bundle. The configuration is the last one.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied().filter(|name| *name != CONFIG).chain([CONFIG])
     }
 
     pub(super) fn text(&self, name: &str) -> &str {
@@ -69,7 +75,7 @@ impl Bundle {
         for entry in tar::Archive::new(input.take(BYTES_MAX)).entries()? {
             let mut entry = entry?;
             let found = entry.path()?.into_owned();
-            let name = names().find(|name| found == Path::new(name));
+            let name = names().chain([master_keys::FILE]).find(|name| found == Path::new(name));
             let name = name.ok_or_else(|| io::Error::other(format!("unknown file {}", found.display())))?;
             let mut text = String::new();
             if wide(entry.read_to_string(&mut text)?) != entry.size() {

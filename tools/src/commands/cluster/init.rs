@@ -28,6 +28,7 @@ use super::bundle::{Bundle, FIRST_USERS, HOST_FILES, NODE_FILES};
 use crate::commands::certs::{self, read_authority, write_authority, write_pair};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
+use crate::master_keys;
 use crate::output::Output;
 use crate::profiles::{self, ADMIN_PORT, NATIVE_PORT, Profiles};
 
@@ -61,6 +62,13 @@ pub(crate) struct Init {
     /// IP address that the nodes listen on. Default: 0.0.0.0, or :: if a host is an IPv6 address.
     #[arg(long, value_name = "IP")]
     listen: Option<IpAddr>,
+    /// The new cluster encrypts all records at rest. Each bundle gets the master keys of DIR/master.keys, which the
+    /// command creates if it is missing.
+    #[arg(long, conflicts_with = "add")]
+    encrypt: bool,
+    /// As --encrypt, but each node runs this shell command to get its master keys. No bundle has them.
+    #[arg(long, value_name = "COMMAND", value_parser = one_line)]
+    key_command: Option<String>,
 }
 
 /// One machine. Its place in the list is the id of its node.
@@ -83,6 +91,10 @@ fn machine(text: &str) -> Result<Machine, &'static str> {
         return Err("expected a zone of 1 to 63 letters, digits, `-`, `_` and `.`");
     }
     Ok(Machine { host, zone: zone.map(str::to_owned) })
+}
+
+fn one_line(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() || text.contains('\n') { Err("expected one line") } else { Ok(text.to_owned()) }
 }
 
 impl TryFrom<String> for Machine {
@@ -110,6 +122,11 @@ struct Site {
     /// The zones of the first hosts.
     zones: BTreeSet<String>,
     hosts: Vec<Machine>,
+    /// Whether the cluster has encrypted from its first record on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    encrypt: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_command: Option<String>,
 }
 
 /// What signs the certificates of a bundle.
@@ -121,12 +138,12 @@ struct Authorities {
 pub(crate) fn run(init: Init, output: &Output) -> Result<()> {
     let dir = std::path::absolute(&init.dir).map_err(files::failed(&init.dir, "find it"))?;
     match init.add {
-        Some(machine) => add(&dir, &machine, output),
+        Some(machine) => add(&dir, &machine, init.key_command, output),
         None => create(&dir, init, output),
     }
 }
 
-fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -> Result<()> {
+fn new_site(Init { hosts, listen, encrypt, key_command, .. }: Init) -> Result<Site> {
     if hosts.len() > HOSTS_MAX {
         let why =
             format!("{} hosts, and the limit is {HOSTS_MAX}: add the others later with --add", hosts.len());
@@ -135,8 +152,13 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
     let has_v6 = hosts.iter().any(|machine| matches!(machine.host, Host::Ip(IpAddr::V6(_))));
     let any = if has_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let zones = hosts.iter().filter_map(|machine| machine.zone.clone()).collect();
-    let mut site = Site { name: None, listen: listen.unwrap_or(any), zones, hosts };
-    site.check()?;
+    let encrypt = encrypt || key_command.is_some();
+    let site = Site { name: None, listen: listen.unwrap_or(any), zones, hosts, encrypt, key_command };
+    site.check().map(|()| site)
+}
+
+fn create(dir: &Path, init: Init, output: &Output) -> Result<()> {
+    let (name, mut site) = (init.name.clone(), new_site(init)?);
     let profile = dir.join("client.toml");
     let own = [CA, KAFKA_CA, "bundles", "client.toml", "kafka.properties"].map(|name| dir.join(name));
     if let Some(path) = own.into_iter().find(|path| files::exists(path)) {
@@ -150,6 +172,10 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
     profiles.add(&name, &profile)?;
     site.name = Some(name.parse().map_err(|why| CliError::ProfileName { name: name.clone(), why })?);
 
+    let has_keys = site.encrypt && site.key_command.is_none();
+    if has_keys {
+        master_keys::provide(dir)?;
+    }
     let authorities = Authorities { nodes: certs::new_authority()?, hosts: HostAuthority::create()? };
     let Authorities { nodes, hosts } = &authorities;
     write_authority(&dir.join(CA), nodes.cert_pem(), nodes.key_pem())?;
@@ -179,9 +205,10 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
         "cluster {}: wrote {} bundles, and selected the profile `{name}`\n\
          Kafka clients: {shown}/kafka.properties, or kafka-java.properties\n\
          console: {console}, user {ADMIN}, password in {shown}/admin.password\n\
-         {shown} has the keys of the authorities: keep it secret, and keep a copy\n\n{}",
+         {shown} has the keys of the authorities{}: keep it secret, and keep a copy\n\n{}",
         nodes.cluster(),
         bundles.len(),
+        if has_keys { ", and the master key that every restore needs" } else { "" },
         next_steps(site.hosts.iter().zip(&bundles)),
     );
     let cluster_id = nodes.cluster().to_string();
@@ -194,13 +221,14 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
     Ok(())
 }
 
-fn add(dir: &Path, machine: &Machine, output: &Output) -> Result<()> {
+fn add(dir: &Path, machine: &Machine, key_command: Option<String>, output: &Output) -> Result<()> {
     let path = dir.join(HOSTS_FILE);
     let _lock = files::lock_folder(dir)?;
     let text = files::read(&path)?;
     let parsed = toml::from_str::<Site>(&text);
     let mut site = parsed.map_err(|error| CliError::Layout { path, what: error.to_string() })?;
     site.hosts.push(machine.clone());
+    site.key_command = key_command.or(site.key_command);
     site.check()?;
     let authorities = Authorities {
         nodes: read_authority(&dir.join(CA), Authority::load)?,
@@ -326,8 +354,16 @@ fn write_bundle(
     let host = authorities.hosts.issue_server(std::slice::from_ref(&machine.host))?;
     let (ca, first_users) =
         (files::read(&dir.join(CA).join("ca.pem"))?, files::read(&dir.join(FIRST_USERS))?);
-    let bundle =
-        Bundle::of([ca, own.cert, own.key, host.cert, host.key, first_users, site.config(node, machine)]);
+    let (key_file, table) = (dir.join(master_keys::FILE), master_keys::config_table);
+    let (keys, encryption) = match &site.key_command {
+        Some(command) => (None, table("key_command", command, site.encrypt)),
+        None if site.encrypt || files::exists(&key_file) => {
+            (Some(files::read(&key_file)?), table("key_file", master_keys::FILE, site.encrypt))
+        }
+        None => (None, String::new()),
+    };
+    let config = format!("{}{encryption}", site.config(node, machine));
+    let bundle = Bundle::of([ca, own.cert, own.key, host.cert, host.key, first_users, config], keys);
     let folder = dir.join("bundles");
     files::create_folder(&folder)?;
     let path = folder.join(format!("{}.tar", machine.host));

@@ -18,7 +18,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_tls::{Credentials, Holder, PemFile};
 use tidelog_wire::ids::{ClusterId, NodeId};
 
-use super::bundle::{self, Bundle, CONFIG, NODE_FILES};
+use super::bundle::{Bundle, CONFIG, NODE_FILES};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
 use crate::output::Output;
@@ -84,11 +84,11 @@ pub(crate) fn run(install: &Install, output: &Output) -> Result<()> {
 
     let is_new = !files::exists(&config_dir.join(CONFIG));
     if is_new {
-        for name in bundle::names() {
+        for name in bundle.names() {
             files::check_own(&config_dir.join(name), |text| text == bundle.text(name))?;
         }
         files::create_for_group(&config_dir, group)?;
-        for name in bundle::names() {
+        for name in bundle.names() {
             files::replace(&config_dir.join(name), bundle.text(name), Access::Group(group))?;
         }
     } else {

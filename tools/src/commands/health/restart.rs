@@ -36,7 +36,9 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
             | FindingKind::MirrorUnproven
             | FindingKind::MirrorBehind
     );
-    finding.level == Level::Healthy || is_behind || fills_slowly || is_of_mirror
+    // A node starts without the provider, and only a restart can correct its settings.
+    let is_of_provider = finding.kind == FindingKind::OidcKeysStale;
+    finding.level == Level::Healthy || is_of_provider || is_behind || fills_slowly || is_of_mirror
 }
 
 #[cfg(test)]

@@ -140,6 +140,8 @@ pub(crate) struct Dump {
     /// Stops after this many records of each log.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
+    #[command(flatten)]
+    pub(crate) keys: crate::master_keys::KeyArgs,
 }
 
 #[derive(Debug, Args)]

@@ -3,6 +3,8 @@
 //! It prints every stored record, also an aborted one. The line of a record in a transaction says how that has ended.
 //! The records of control batches are not for applications, and are not printed. A line also says if the files cannot
 //! prove that raft has committed its record.
+//!
+//! A batch that cannot be decrypted is not damage. It is reported with its own error, and the command fails at the end.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::ops::{ControlFlow, Range};
@@ -10,10 +12,12 @@ use std::ops::{ControlFlow, Range};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use serde::Serialize;
 use serde_json::json;
+use tidelog_engine::encryption::key_file::KeyFiles;
+use tidelog_engine::encryption::{ChannelKeys, KeyError, MasterKeys};
 use tidelog_engine::offline::{self, Dumped, Finding, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_operations::import::{Aborted, Fate};
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Offset, Partition};
 use tidelog_wire::records::{Record, Records};
 
@@ -36,10 +40,35 @@ struct Line<'a> {
     unproven: bool,
 }
 
+/// The keys of one log, as far as the master keys open them.
+struct Keys<'a> {
+    masters: &'a MasterKeys,
+    files: KeyFiles,
+    opened: ChannelKeys,
+}
+
+impl<'a> Keys<'a> {
+    fn of(log: &LogFiles, masters: &'a MasterKeys) -> Result<Self> {
+        let files = log.key_files(&OsStorage)?;
+        let opened = files.keys.iter().filter_map(|key| masters.open(key).ok()).collect();
+        Ok(Self { masters, files, opened })
+    }
+
+    fn decrypt(&self, batch: &StoredBatch) -> Result<AnyBatch, KeyError> {
+        self.opened.decrypt(batch.clone()).map_err(|error| {
+            let of_batch = self.files.keys.iter().copied().filter(|key| Some(key.id) == batch.key_id());
+            self.masters.open_all(&Vec::from_iter(of_batch)).err().unwrap_or(error)
+        })
+    }
+}
+
 /// The state of printing one log.
 struct Dumping<'a> {
     out: BufWriter<io::StdoutLock<'a>>,
     files: &'a LogFiles,
+    keys: Keys<'a>,
+    /// Why the latest batch that stayed encrypted did so, and the offset after it.
+    encrypted: Option<(KeyError, Offset)>,
     /// Read when the first transaction is found.
     aborted: Option<Result<Aborted>>,
     log: String,
@@ -61,7 +90,7 @@ impl Dumping<'_> {
                 self.bar.suspend(|| print_damage(finding, self.as_json));
             }
             Dumped::Batch { path, position, bytes, .. } => {
-                let printed = AnyBatch::parse(bytes.clone(), BatchLimits::CAP)
+                let printed = StoredBatch::parse(bytes.clone(), BatchLimits::CAP)
                     .map_err(|error| error.to_string())
                     .and_then(|batch| self.batch(&batch));
                 match printed {
@@ -83,7 +112,28 @@ impl Dumping<'_> {
         ControlFlow::Continue(())
     }
 
-    fn batch(&mut self, batch: &AnyBatch) -> Result<ControlFlow<()>, String> {
+    /// Reports the first batch of each run that has the same error.
+    fn skip_encrypted(&mut self, batch: &StoredBatch, error: KeyError) {
+        let (log, offset) = (&self.log, batch.base_offset().unwrap_or_default());
+        if self.encrypted.as_ref().is_none_or(|(before, end)| (before, *end) != (&error, offset)) {
+            let line = if self.as_json {
+                json!({ "encrypted": { "log": log, "offset": offset, "why": error.to_string() } }).to_string()
+            } else {
+                format!("encrypted: log {log} from offset {offset}: {error}")
+            };
+            self.bar.suspend(|| eprintln!("{line}"));
+        }
+        self.encrypted = Some((error, batch.last_offset().unwrap_or_default().plus(1)));
+    }
+
+    fn batch(&mut self, batch: &StoredBatch) -> Result<ControlFlow<()>, String> {
+        let plain = match self.keys.decrypt(batch) {
+            Ok(plain) => plain,
+            Err(error) => {
+                self.skip_encrypted(batch, error);
+                return Ok(ControlFlow::Continue(()));
+            }
+        };
         let mut transaction = None;
         if batch.is_transactional() && !batch.is_control() {
             let (files, from) = (self.files, batch.base_offset().unwrap_or_default());
@@ -93,7 +143,7 @@ impl Dumping<'_> {
             };
             transaction = Some(aborted.fate(batch));
         }
-        for record in Records::of(batch).map_err(|error| error.to_string())? {
+        for record in Records::of(plain).map_err(|error| error.to_string())? {
             let record = record.map_err(|error| error.to_string())?;
             if !self.wanted.contains(&record.offset) {
                 continue;
@@ -125,9 +175,9 @@ impl Dumping<'_> {
 }
 
 pub(crate) fn run(dump: &Dump, output: &Output) -> Result<()> {
-    let target = find(&dump.path)?;
+    let (target, masters) = (find(&dump.path)?, dump.keys.load()?);
     output.set_answered();
-    let mut damaged = target.findings.len();
+    let (mut damaged, mut encrypted) = (target.findings.len(), None);
     for finding in &target.findings {
         print_damage(finding, output.is_json());
     }
@@ -137,10 +187,15 @@ pub(crate) fn run(dump: &Dump, output: &Output) -> Result<()> {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
     for files in &target.logs {
-        damaged += of_log(dump, files, output.is_json(), &bar)?;
+        let (ranges, error) = of_log(dump, files, &masters, output.is_json(), &bar)?;
+        (damaged, encrypted) = (damaged + ranges, encrypted.or(error));
     }
     bar.finish_and_clear();
-    if damaged == 0 { Ok(()) } else { Err(CliError::Damaged { ranges: damaged }) }
+    match encrypted {
+        Some(error) => Err(error.into()),
+        None if damaged > 0 => Err(CliError::Damaged { ranges: damaged }),
+        None => Ok(()),
+    }
 }
 
 /// Prints a damaged range to standard error.
@@ -152,12 +207,20 @@ fn print_damage(finding: &Finding, as_json: bool) {
     }
 }
 
-/// Prints the records of one log. Returns the number of damaged ranges.
-fn of_log(dump: &Dump, files: &LogFiles, as_json: bool, bar: &ProgressBar) -> Result<usize> {
+/// Prints the records of one log. Returns the number of damaged ranges, and why records stayed encrypted.
+fn of_log(
+    dump: &Dump,
+    files: &LogFiles,
+    masters: &MasterKeys,
+    as_json: bool,
+    bar: &ProgressBar,
+) -> Result<(usize, Option<KeyError>)> {
     let wanted = Offset(dump.from)..Offset(u64::MAX);
     let mut dumping = Dumping {
         out: BufWriter::new(io::stdout().lock()),
         files,
+        keys: Keys::of(files, masters)?,
+        encrypted: None,
         aborted: None,
         log: log_name(files.log, &files.dir),
         partition: files.log.map(|log| log.partition).unwrap_or_default(),
@@ -178,6 +241,6 @@ fn of_log(dump: &Dump, files: &LogFiles, as_json: bool, bar: &ProgressBar) -> Re
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(CliError::File { path: "standard output".into(), action: "write to it", source: error })
         }
-        Ok(()) | Err(_) => Ok(dumping.damaged),
+        Ok(()) | Err(_) => Ok((dumping.damaged, dumping.encrypted.map(|(error, _)| error))),
     }
 }

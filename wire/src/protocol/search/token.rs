@@ -29,7 +29,7 @@ const PARTITIONS_MAX: usize = 1 << 16;
 #[error(
     "the token is incomplete, or belongs to another cluster or to a search with other conditions: repeat those of the first request"
 )]
-pub struct TokenError;
+pub struct SearchTokenError;
 
 impl Search {
     /// A position of this search as text, for the cluster with this `origin`. Other clusters have the same generations.
@@ -71,9 +71,9 @@ impl Search {
     /// Takes the position and the generation of a token. The caller must check that the channel still has this generation.
     ///
     /// # Errors
-    /// [`TokenError`]. The search is unchanged.
-    pub fn resume(&mut self, origin: Option<Incarnation>, token: &str) -> Result<(), TokenError> {
-        let (generation, position) = self.parse(origin, token).ok_or(TokenError)?;
+    /// [`SearchTokenError`]. The search is unchanged.
+    pub fn resume(&mut self, origin: Option<Incarnation>, token: &str) -> Result<(), SearchTokenError> {
+        let (generation, position) = self.parse(origin, token).ok_or(SearchTokenError)?;
         (self.generation, self.position) = (generation, Some(position));
         Ok(())
     }

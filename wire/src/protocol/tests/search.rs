@@ -90,7 +90,7 @@ fn a_token_continues_only_its_own_search() {
     resumed.resume(None, &token).unwrap();
     assert_eq!(resumed, search());
     resumed.filter.key = None;
-    assert_eq!(resumed.resume(None, &token), Err(TokenError));
+    assert_eq!(resumed.resume(None, &token), Err(SearchTokenError));
 
     let (mut forward, idle) =
         (Search::of(Generation(5)), SearchPosition::at(vec![Some(Offset(u64::MAX)); 50_000]));
@@ -104,5 +104,5 @@ fn a_token_continues_only_its_own_search() {
 fn a_token_is_valid_only_in_its_own_cluster() {
     let token = search().token(Some(Incarnation(1)), &position());
     assert_eq!(search().resume(Some(Incarnation(1)), &token), Ok(()));
-    assert_eq!(search().resume(Some(Incarnation(2)), &token), Err(TokenError));
+    assert_eq!(search().resume(Some(Incarnation(2)), &token), Err(SearchTokenError));
 }

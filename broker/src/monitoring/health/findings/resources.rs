@@ -193,7 +193,7 @@ fn near(node: NodeId, limit: &LimitUse) -> Option<Finding> {
     let level = match LimitKind::of(limit) {
         LimitKind::Common => Level::Degraded,
         LimitKind::Share => NOTICE,
-        LimitKind::Stall { .. } => return None,
+        LimitKind::Stall { .. } | LimitKind::StaleKeys { .. } => return None,
     };
     let LimitUse { what, used, max, next } = limit;
     let state = if used >= max { "reached" } else { "nearly reached" };

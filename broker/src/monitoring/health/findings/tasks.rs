@@ -24,7 +24,7 @@ pub(super) fn stores_entries(report: &NodeReport) -> bool {
 fn stalls(report: &NodeReport) -> impl Iterator<Item = (&str, &str)> {
     report.limits.iter().filter_map(|limit| match LimitKind::of(limit) {
         LimitKind::Stall { task, error } => Some((task, error)),
-        LimitKind::Common | LimitKind::Share => None,
+        LimitKind::Common | LimitKind::Share | LimitKind::StaleKeys { .. } => None,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Users and permissions, and the forms that change them. A page never contains a password.
 
 use maud::{Markup, html};
-use tidelog_wire::access::{Acl, Operation};
+use tidelog_wire::access::{Acl, Effect, Operation};
 
 use crate::admin::console::contents;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
@@ -19,6 +19,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let actions = html! {
         a.button href=(link("set-user", &[])) { "Add a user" }
         a.button href=(link("allow", &[])) { "Add a permission" }
+        a.button href=(link("allow", &[("effect", "deny")])) { "Add a denial" }
         a.button href=(link("quotas", &[])) { "Quotas" }
     };
     Ok(Page::new("Access")
@@ -52,21 +53,27 @@ fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
     let rows = html! {
         @for rule in pager.of(rules) {
             @let (principal, resource) = (rule.principal.to_string(), rule.resource.to_string());
-            tr data-key={ (principal) " " (resource) } {
-                th.name scope="row" { (principal) }
+            @let (effect, from) = (rule.effect.name(), range_of(rule));
+            @let key = [("principal", principal.as_str()), ("resource", &resource), ("effect", effect), ("from", &from)];
+            tr data-key=(rule.key().to_string()) {
+                th.name scope="row" { (contents::name(&principal)) }
+                td { @if rule.effect == Effect::Deny { strong { (effect) } } @else { (effect) } }
                 td.name { (Operation::list_text(&rule.operations).replace(',', ", ")) }
                 td.name { code { (contents::name(&resource)) } }
+                td.name { @if from.is_empty() { "anywhere" } @else { (from) } }
                 td { div.actions {
-                    a.danger href=(link("withdraw", &[("principal", &principal), ("resource", &resource)])) {
-                        "Withdraw" span.unseen { " from " (principal) " on " (contents::name(&resource)) }
+                    a.danger href=(link("withdraw", &key)) {
+                        @if rule.effect == Effect::Deny { "Lift" } @else { "Withdraw" }
+                        span.unseen { " from " (principal) " on " (contents::name(&resource)) }
                     }
                 } }
             }
         }
     };
-    let columns = [Text("Principal"), Text("Operations"), Text("Resource"), Actions];
+    let columns =
+        [Text("Principal"), Text("Effect"), Text("Operations"), Text("Resource"), Text("From"), Actions];
     html! {
-        (section("Permissions", "The administrators in the configuration of the nodes need none."))
+        (section("Permissions", "Any denial wins. No rule concerns the administrators in the configuration of the nodes."))
         (pager.table("Permissions", &columns, &rows, widgets::blank(visit, "There are no permissions.")))
     }
 }
@@ -117,7 +124,7 @@ pub(super) async fn remove_user_form(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
     let fields = html! {
         (hidden("name", name))
-        (Tone::Bad.notice("This removes the user with all permissions of this user. Open connections and logins end."))
+        (Tone::Bad.notice("This removes the user with all permissions of this user. Denials stay. Open connections and logins end."))
         @if visit.caller.name() == Some(name) { (Tone::Warn.notice("You are logged in as this user.")) }
     };
     form_page(visit, &format!("Remove the user {name}"), &fields, Button::Danger("Remove the user"))
@@ -140,51 +147,85 @@ fn boxes(legend: &str, operations: impl Iterator<Item = (Operation, bool)>) -> M
     }
 }
 
+fn range_of(rule: &Acl) -> String {
+    rule.from.map(|range| range.to_string()).unwrap_or_default()
+}
+
+fn effect(visit: &Visit) -> Result<Effect, Problem> {
+    match visit.fields.text("effect") {
+        "" | "allow" => Ok(Effect::Allow),
+        "deny" => Ok(Effect::Deny),
+        _ => Err(Problem::malformed("effect: expected `allow` or `deny`")),
+    }
+}
+
 fn rule(visit: &Visit) -> Result<Acl, Problem> {
     let operations = visit.fields.all("operation").collect::<Vec<_>>().join(",");
     if operations.is_empty() {
         return Err(Problem::malformed("no operation is ticked"));
     }
-    operations::parse_rule(visit.fields.text("principal").trim(), &operations, visit.fields.text("resource"))
+    let [principal, resource, from] = ["principal", "resource", "from"].map(|name| visit.fields.text(name));
+    let from = Some(from.trim()).filter(|from| !from.is_empty());
+    operations::parse_rule(effect(visit)?, principal.trim(), &operations, resource, from)
 }
 
 pub(super) async fn allow_form(visit: &Visit) -> Result<Page, Problem> {
-    let principal =
-        Field::new("principal", "Principal", "`user:NAME`, `client:NAME` for a certificate, or `anonymous`.");
+    let principal = Field::new(
+        "principal",
+        "Principal",
+        "`user:NAME`, `role:NAME`, `client:NAME` for a certificate, or `anonymous`.",
+    );
     let resource = Field::new(
         "resource",
         "Resource",
         "`channel:NAME`, `group:NAME`, `transaction:NAME` or `cluster`. A `*` at the end stands for any rest.",
     );
+    let from =
+        Field::new("from", "From", "An IP address or a network. Without one, the rule holds everywhere.");
+    let effect = effect(visit)?;
     let is_ticked = |operation: Operation| (operation, visit.fields.is_ticked("operation", operation.name()));
     let fields = html! {
         (principal.placeholder("user:alice").required().text(visit))
         (resource.placeholder("channel:orders-*").required().text(visit))
+        (from.placeholder("10.0.0.0/8").text(visit))
+        (hidden("effect", effect.name()))
         (boxes("Operations", Operation::ALL.into_iter().map(is_ticked)))
     };
-    form_page(visit, "Add a permission", &fields, Button::Primary("Add the permission"))
+    match effect {
+        Effect::Allow => form_page(visit, "Add a permission", &fields, Button::Primary("Add the permission")),
+        Effect::Deny => form_page(visit, "Add a denial", &fields, Button::Danger("Add the denial")),
+    }
 }
 
 pub(super) async fn allow(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::allow(&visit.caller, rule(visit)?).await?;
-    done("allowed")
+    operations::add_rule(&visit.caller, rule(visit)?).await?;
+    done(if effect(visit)? == Effect::Deny { "denied" } else { "allowed" })
 }
 
 pub(super) async fn withdraw_form(visit: &Visit) -> Result<Page, Problem> {
-    let (principal, resource) = (visit.fields.text("principal"), visit.fields.text("resource"));
-    let is_meant =
-        |rule: &Acl| rule.principal.to_string() == principal && rule.resource.to_string() == resource;
+    let [principal, resource, from] = ["principal", "resource", "from"].map(|name| visit.fields.text(name));
+    let effect = effect(visit)?;
+    let is_meant = |rule: &Acl| {
+        rule.effect == effect
+            && [rule.principal.to_string(), rule.resource.to_string(), range_of(rule)]
+                == [principal, resource, from]
+    };
     let rule = operations::permissions(&visit.caller).await?.into_iter().find(is_meant);
     let rule = rule.ok_or_else(|| Problem::missing("such permission"))?;
+    let (title, button, result) = match effect {
+        Effect::Allow => ("Withdraw a permission", "Withdraw the permission", "lose"),
+        Effect::Deny => ("Lift a denial", "Lift the denial", "may regain"),
+    };
+    let at = rule.from.map(|range| format!(" at `{range}`")).unwrap_or_default();
     let fields = html! {
-        (hidden("principal", principal)) (hidden("resource", resource))
-        (Tone::Bad.notice(&format!("Clients of `{principal}` lose these operations on `{resource}` at once.")))
+        (hidden("principal", principal)) (hidden("resource", resource)) (hidden("effect", effect.name())) (hidden("from", from))
+        (Tone::Bad.notice(&format!("Clients of `{principal}`{at} {result} these operations on `{resource}` at once.")))
         (boxes("Operations to withdraw", rule.operations.iter().map(|operation| (*operation, true))))
     };
-    form_page(visit, "Withdraw a permission", &fields, Button::Danger("Withdraw the permission"))
+    form_page(visit, title, &fields, Button::Danger(button))
 }
 
 pub(super) async fn withdraw(visit: &Visit) -> Result<Outcome, Problem> {
     operations::withdraw(&visit.caller, rule(visit)?).await?;
-    done("withdrawn")
+    done(if effect(visit)? == Effect::Deny { "lifted" } else { "withdrawn" })
 }

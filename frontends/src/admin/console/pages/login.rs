@@ -2,6 +2,7 @@
 
 use maud::html;
 
+use crate::admin::console::sign_on;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::{self, Button, Field, hidden};
 use crate::admin::problem::Problem;
@@ -14,6 +15,9 @@ pub(super) async fn login_form(visit: &Visit) -> Result<Page, Problem> {
 pub(super) fn page(visit: &Visit, next: &str) -> Page {
     let user = visit.fields.typed("user").unwrap_or_default();
     let form = html! {
+        @if let Some(address) = sign_on::address(&visit.caller, next) {
+            p.actions { a.button href=(address) { "Log in with single sign-on" } }
+        }
         form.card.form method="post" action=(link("login", &[])) {
             (hidden("token", &visit.caller.form_token()))
             (hidden("next", next))
@@ -28,10 +32,7 @@ pub(super) fn page(visit: &Visit, next: &str) -> Page {
 
 pub(super) async fn log_in(visit: &Visit) -> Result<Outcome, Problem> {
     let cookie = visit.caller.log_in(visit.fields.text("user"), visit.fields.text("password")).await?;
-    // Anybody can write a link with `next`, so it must not lead to another site.
-    let is_ours =
-        |next: &&str| next.starts_with("/console/") && next.bytes().all(|byte| byte.is_ascii_graphic());
-    let next = Some(visit.fields.text("next")).filter(is_ours).unwrap_or("/");
+    let next = sign_on::own_page(visit.fields.text("next"));
     Ok(Outcome::GoWithCookie(next.to_owned(), cookie))
 }
 

@@ -2,20 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_broker::ConsumerGroups;
+use tidelog_broker::Broker;
 use tidelog_wire::kafka::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup, ErrorCode,
 };
 
+use crate::kafka::apis::authorized;
+
 pub(super) async fn answer(
-    groups: ConsumerGroups<'_>,
+    broker: &Broker,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let failed = |error_code| DescribedConsumerGroup { error_code, ..DescribedConsumerGroup::default() };
     let mut response = ConsumerGroupDescribeResponse::default();
     // Each group once. Otherwise a small request could have an answer of any size.
     for group_id in BTreeSet::from_iter(request.group_ids) {
-        let described = match groups.describe_consumers(&group_id).await {
+        let described = match broker.consumer_groups().describe_consumers(&group_id).await {
             Ok(Some(described)) => described,
             Ok(None) => DescribedConsumerGroup {
                 error_message: Some(format!(
@@ -25,7 +27,9 @@ pub(super) async fn answer(
             },
             Err(error_code) => failed(error_code),
         };
-        response.groups.push(DescribedConsumerGroup { group_id, ..described });
+        let is_asked = request.include_authorized_operations && described.error_code == ErrorCode::NONE;
+        let authorized_operations = authorized::on_group(broker, &group_id, is_asked);
+        response.groups.push(DescribedConsumerGroup { group_id, authorized_operations, ..described });
     }
     response
 }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_broker::ConsumerGroups;
+use tidelog_broker::Broker;
 use tidelog_wire::kafka::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, ErrorCode};
+
+use crate::kafka::apis::authorized;
 
 /// Since this version, an unknown group is an error, and not a dead group.
 const UNKNOWN_IS_ERROR: i16 = 6;
 
 pub(super) async fn answer(
-    groups: ConsumerGroups<'_>,
+    broker: &Broker,
     version: i16,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
@@ -17,7 +19,7 @@ pub(super) async fn answer(
     let mut response = DescribeGroupsResponse::default();
     // Each group once. Otherwise a small request could have an answer of any size.
     for group_id in BTreeSet::from_iter(request.groups) {
-        let described = match groups.describe(&group_id).await {
+        let described = match broker.consumer_groups().describe(&group_id).await {
             Ok(Some(described)) => described,
             Ok(None) if version >= UNKNOWN_IS_ERROR => DescribedGroup {
                 error_code: ErrorCode::GROUP_ID_NOT_FOUND,
@@ -27,7 +29,9 @@ pub(super) async fn answer(
             Ok(None) => dead(),
             Err(error_code) => DescribedGroup { error_code, ..DescribedGroup::default() },
         };
-        response.groups.push(DescribedGroup { group_id, ..described });
+        let is_asked = request.include_authorized_operations && described.error_code == ErrorCode::NONE;
+        let authorized_operations = authorized::on_group(broker, &group_id, is_asked);
+        response.groups.push(DescribedGroup { group_id, authorized_operations, ..described });
     }
     response
 }

@@ -162,7 +162,7 @@ async fn a_repeated_partition_is_answered_once() {
     assert_eq!(groups[0].topics[0].partitions[0].committed_offset, 5);
     let groups = vec!["billing".to_owned(); 1_000];
     let request = DescribeGroupsRequest { groups, ..DescribeGroupsRequest::default() };
-    assert_eq!(describe_groups::answer(broker.consumer_groups(), 5, request).await.groups.len(), 1);
+    assert_eq!(describe_groups::answer(&broker, 5, request).await.groups.len(), 1);
 }
 
 #[tokio::test]

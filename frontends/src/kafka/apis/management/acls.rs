@@ -1,7 +1,7 @@
 //! `DescribeAcls`, `CreateAcls` and `DeleteAcls`. They read and change the same rules as `tidelog acl`.
 //!
 //! Each request begins with the rules that the cluster had acknowledged at that time. Each change is one entry in the
-//! meta group, and has its own result.
+//! meta group, and has its own result. Denials are added first, and within a filter deleted last.
 //!
 //! Not here: what a binding and a filter mean (`super::bindings`).
 
@@ -16,7 +16,7 @@ use tidelog_wire::kafka::{
 };
 use tidelog_wire::protocol::AccessRequest;
 
-use super::bindings::{self, ALL, ALLOW, Pattern, Shown, WILDCARD};
+use super::bindings::{self, ALL, DENY, Pattern, Shown};
 use super::changes::Changes;
 use crate::kafka::errors::{self, Refused};
 
@@ -41,8 +41,9 @@ pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> D
     let mut found: BTreeMap<Pattern, Vec<AclDescription>> = BTreeMap::new();
     for shown in rules.into_iter().map(Shown::of) {
         for operation in shown.matching(&filter) {
-            let (principal, host) = (shown.principal.clone(), WILDCARD.to_owned());
-            let described = AclDescription { principal, host, operation, permission_type: ALLOW };
+            let (principal, host) = (shown.principal.clone(), shown.host.clone());
+            let described =
+                AclDescription { principal, host, operation, permission_type: shown.permission_type };
             found.entry(shown.pattern.clone()).or_default().push(described);
         }
     }
@@ -63,19 +64,21 @@ pub(super) async fn create(broker: &Broker, request: CreateAclsRequest) -> Creat
 async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Result<(), Refused>>, Refused> {
     let mut changes = Changes::begin(broker, Operation::Alter)?;
     let known = rules(broker).await?;
-    let known: BTreeMap<_, _> =
-        known.iter().map(|rule| ((&rule.principal, &rule.resource), &rule.operations)).collect();
+    let known: BTreeMap<_, _> = known.iter().map(|rule| (rule.key(), &rule.operations)).collect();
     // So a client that repeats a large request after its timeout gets further.
-    let exists = |rule: &Acl| {
-        known.get(&(&rule.principal, &rule.resource)).is_some_and(|known| rule.operations.is_subset(known))
-    };
-    let mut results = Vec::with_capacity(creations.len());
-    for binding in creations {
-        results.push(match bindings::rule(binding) {
+    let exists = |rule: &Acl| known.get(&rule.key()).is_some_and(|known| rule.operations.is_subset(known));
+    let mut results = vec![Ok(()); creations.len()];
+    let (denials, others): (Vec<_>, Vec<_>) =
+        creations.iter().enumerate().partition(|(_, binding)| binding.permission_type == DENY);
+    for (place, binding) in denials.into_iter().chain(others) {
+        let result = match bindings::rule(binding) {
             Ok(rule) if exists(&rule) => Ok(()),
             Ok(rule) => changes.make(AccessRequest::Allow(rule)).await,
             Err(refused) => Err(refused),
-        });
+        };
+        if let Some(slot) = results.get_mut(place) {
+            *slot = result;
+        }
     }
     Ok(results)
 }
@@ -97,6 +100,7 @@ async fn delete_all(
 ) -> Result<Vec<DeleteAclsFilterResult>, Refused> {
     let mut changes = Changes::begin(broker, Operation::Alter)?;
     let mut left: Vec<Shown> = rules(broker).await?.into_iter().map(Shown::of).collect();
+    left.sort_by_key(|shown| shown.rule.effect);
     let mut results = Vec::with_capacity(filters.len());
     for filter in filters {
         results.push(match bindings::check_filter(filter) {
@@ -113,7 +117,7 @@ async fn delete_all(
     for (filter, result) in
         filters.iter().zip(&mut results).filter(|(_, result)| result.error_code == ErrorCode::NONE)
     {
-        let message = "E2233 the operation is still allowed, because it is part of an ACL with the operation ALL: \
+        let message = "E2233 the operation is still allowed or denied, because it is part of an ACL with the operation ALL: \
                        remove that ACL, and then add the operations that should stay";
         let kept = left.extract_if(.., |shown| shown.hides_match(filter));
         let refused = || Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
@@ -153,8 +157,8 @@ fn matching_acl(shown: &Shown, operation: i8, result: Result<(), Refused>) -> De
         resource_name: shown.pattern.name.clone(),
         pattern_type: shown.pattern.pattern_type,
         principal: shown.principal.clone(),
-        host: WILDCARD.to_owned(),
+        host: shown.host.clone(),
         operation,
-        permission_type: ALLOW,
+        permission_type: shown.permission_type,
     }
 }

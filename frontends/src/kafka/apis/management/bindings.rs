@@ -5,11 +5,14 @@
 //! A binding that no rule expresses is refused, because a similar rule could allow more. In particular, a `*` at the
 //! end of a name is an ordinary character for Kafka, and stands for any rest here.
 
-use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
 pub(super) use tidelog_wire::kafka::bindings::{
-    ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID, WILDCARD, operations,
+    ALL, ALLOW, ANY, CLUSTER, DENY, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID, WILDCARD,
+    operations,
 };
-use tidelog_wire::kafka::bindings::{ANONYMOUS, CLUSTER_NAME, number, principal, resource};
+use tidelog_wire::kafka::bindings::{
+    ANONYMOUS, CLUSTER_NAME, host, number, permission_type, principal, range, resource,
+};
 use tidelog_wire::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
 
 use crate::kafka::errors::Refused;
@@ -27,6 +30,8 @@ pub(super) struct Pattern {
 pub(super) struct Shown {
     pub(super) pattern: Pattern,
     pub(super) principal: String,
+    pub(super) host: String,
+    pub(super) permission_type: i8,
     pub(super) rule: Acl,
 }
 
@@ -36,6 +41,7 @@ impl Shown {
             Principal::Anonymous => format!("User:{ANONYMOUS}"),
             Principal::User(name) => format!("User:{name}"),
             Principal::Client(name) => format!("Client:{name}"),
+            Principal::Role(name) => format!("Role:{name}"),
         };
         let Resource { kind, name } = &rule.resource;
         let (resource_type, name) = match kind {
@@ -46,7 +52,13 @@ impl Shown {
         };
         let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
         let (name, pattern_type) = prefix.map_or((name, LITERAL), |prefix| (prefix, PREFIXED));
-        Self { pattern: Pattern { resource_type, name: name.to_owned(), pattern_type }, principal, rule }
+        Self {
+            pattern: Pattern { resource_type, name: name.to_owned(), pattern_type },
+            principal,
+            host: host(rule.from),
+            permission_type: permission_type(rule.effect),
+            rule,
+        }
     }
 
     /// The operations of its bindings that `filter` selects.
@@ -84,9 +96,9 @@ impl Shown {
         has_name
             && [ANY, *resource_type].contains(&filter.resource_type_filter)
             && [ANY, MATCH, *pattern_type].contains(&filter.pattern_type_filter)
-            && [ANY, ALLOW].contains(&filter.permission_type)
+            && [ANY, self.permission_type].contains(&filter.permission_type)
             && is(&filter.principal_filter, &self.principal)
-            && is(&filter.host_filter, WILDCARD)
+            && filter.host_filter.as_deref().is_none_or(|wanted| range(wanted) == Ok(self.rule.from))
     }
 }
 
@@ -102,23 +114,20 @@ pub(super) fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Refused> {
     Err((ErrorCode::INVALID_REQUEST, message.to_owned()))
 }
 
-/// The rule that allows what `binding` allows.
+/// The rule that means the same as `binding`.
 pub(super) fn rule(binding: &AclCreation) -> Result<Acl, Refused> {
     let rule = || {
-        if binding.permission_type != ALLOW {
-            return Err(
-                "its permission is not ALLOW, and tidelog has no rules that deny: allow less instead",
-            );
-        }
-        if binding.host != WILDCARD {
-            return Err("it names a host, and rules hold for all hosts: use the host `*`, and a firewall");
-        }
+        let effect = match binding.permission_type {
+            ALLOW => Effect::Allow,
+            DENY => Effect::Deny,
+            _ => return Err("its type of permission is only for filters: use ALLOW or DENY"),
+        };
         let (principal, resource) = (principal(&binding.principal)?, resource(binding)?);
         let operations = operations(binding.operation).ok_or(
             "its operation is not ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS or \
              ALTER_CONFIGS: leave it out. An idempotent producer needs only WRITE on a topic",
         )?;
-        Ok(Acl { principal, resource, operations })
+        Ok(Acl { principal, resource, operations, effect, from: range(&binding.host)? })
     };
     rule().map_err(|problem| {
         (ErrorCode::INVALID_REQUEST, format!("E2230 the ACL was not added, because {problem}"))

@@ -69,8 +69,8 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
     let good = || binding(READ, TOPIC, LITERAL, "orders");
     let of = |principal: &str| AclCreation { principal: principal.to_owned(), ..good() };
     let refused = [
-        (AclCreation { permission_type: DENY, ..good() }, "deny"),
-        (AclCreation { host: "10.0.0.1".to_owned(), ..good() }, "host"),
+        (AclCreation { permission_type: ANY, ..good() }, "ALLOW or DENY"),
+        (AclCreation { host: "example.com".to_owned(), ..good() }, "host"),
         (of("User:ops-*"), "principal"),
         (of("Group:ops"), "principal"),
         (binding(READ, TOPIC, LITERAL, "orders-*"), "PREFIXED"),

@@ -219,6 +219,11 @@ impl Backups {
         }
     }
 
+    /// Whether a channel was deleted at this time or later.
+    pub(crate) fn has_deleted_since(&self, time: Micros) -> bool {
+        self.deleted.values().any(|at| *at >= time)
+    }
+
     pub(super) fn name_of(&self, generation: Generation) -> Option<&String> {
         self.names.get(&generation)
     }

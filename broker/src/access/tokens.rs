@@ -1,0 +1,153 @@
+//! Logins with the token of an OIDC provider, for all front-ends.
+//!
+//! 1. [`Tokens`] says whom the provider vouches for.
+//! 2. The broker checks that this name and these roles are valid here, and that the name belongs to nobody else.
+//!
+//! It never shortens a name or drops a role: the first could give the rights of another user, and the second could escape a
+//! denial.
+//!
+//! Not here: signatures and claims (`tidelog-oidc`), and sessions (`tidelog-frontends`).
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tidelog_state::cluster::events::quoted;
+use tidelog_wire::access::{Operation, Principal, ROLES_MAX};
+use tidelog_wire::protocol::{Answer, TokenError, TokenLogin};
+
+use super::Access;
+use crate::effects::Later;
+use crate::error::BrokerError;
+
+/// The OIDC provider of a node.
+pub trait Tokens: std::fmt::Debug + Send + Sync {
+    /// Checks signature and claims. It may wait some seconds for a new key.
+    fn verify<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<TokenLogin, TokenError>>;
+
+    /// Whether the node trusts any key. Without one, it first waits a moment.
+    fn has_keys(&self) -> BoxFuture<'_, bool>;
+
+    /// What comes before the provider's name of a user.
+    fn user_prefix(&self) -> &str;
+
+    /// `None` unless the last refresh of the keys has failed.
+    fn stale_keys(&self) -> Option<StaleKeys>;
+}
+
+/// A node cannot refresh the provider's keys.
+#[derive(Clone, Debug)]
+pub struct StaleKeys {
+    /// The last error.
+    pub cause: String,
+    /// Whether it still accepts tokens.
+    pub has_keys: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("E2720 this node accepts no tokens; set `oidc.issuer` on every node, or log in with a password")]
+    NoProvider,
+    #[error(
+        "E2721 the token names the user {}, expected at most 128 visible ASCII characters without `*` and `,`; choose \
+         another `oidc.user_claim`",
+        quoted(.0)
+    )]
+    Name(String),
+    #[error(
+        "E2722 the token has {0}, expected at most 256 roles of 1 to 128 bytes without control characters; let the \
+         provider send only the roles for this cluster"
+    )]
+    Roles(String),
+    #[error(
+        "E2723 the token names the user `{user}`, who {reason}; keep the names apart with `oidc.user_prefix`"
+    )]
+    Taken { user: String, reason: &'static str },
+}
+
+impl From<Refusal> for TokenError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.to_string())
+    }
+}
+
+impl<'a> Access<'a> {
+    /// From now on, the node accepts the tokens of this provider. A second call changes nothing.
+    pub fn attach_tokens(self, tokens: Arc<dyn Tokens>) {
+        self.shared.tokens.get_or_init(|| tokens);
+    }
+
+    /// The provider, if the node has one.
+    #[must_use]
+    pub fn tokens(self) -> Option<&'a Arc<dyn Tokens>> {
+        self.shared.tokens.get()
+    }
+
+    /// Turns a token into a login. It may wait some seconds for a new key of the provider.
+    pub async fn log_in_with_token(self, token: &str) -> Result<TokenLogin, TokenError> {
+        self.admit_token(self.tokens().ok_or(Refusal::NoProvider)?.verify(token).await)
+    }
+
+    /// The second half of [`Access::log_in_with_token`], for a token that the console has verified.
+    pub fn admit_token(self, verified: Result<TokenLogin, TokenError>) -> Result<TokenLogin, TokenError> {
+        let (login, counts) = (verified.and_then(|login| self.check_holder(login)), self.context.counts());
+        match &login {
+            Ok(_) => counts.tokens_accepted.inc(),
+            Err(TokenError::Refused(_)) => counts.tokens_refused.inc(),
+            Err(TokenError::Undecided(_)) => counts.tokens_undecided.inc(),
+        };
+        login
+    }
+
+    pub(super) async fn check_token(self, token: &str) -> Result<Answer, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
+        Ok(Answer::Token(self.log_in_with_token(token).await))
+    }
+
+    pub(super) fn token_prefix(self) -> Result<Answer, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
+        Ok(Answer::TokenPrefix(self.tokens().map(|tokens| tokens.user_prefix().to_owned())))
+    }
+
+    fn check_holder(self, login: TokenLogin) -> Result<TokenLogin, TokenError> {
+        if !Principal::is_name(&login.user) {
+            return Err(Refusal::Name(login.user).into());
+        }
+        if login.roles.len() > ROLES_MAX {
+            return Err(Refusal::Roles(format!("{} roles", login.roles.len())).into());
+        }
+        if let Some(role) = login.roles.iter().find(|role| !Principal::is_role(role)) {
+            return Err(Refusal::Roles(format!("the role {}", quoted(role))).into());
+        }
+        // Only an entry with the prefix is meant for a token. `user:*` may be older than the provider.
+        let (prefix, user) =
+            (self.tokens().ok_or(Refusal::NoProvider)?.user_prefix(), Principal::User(login.user.clone()));
+        let is_meant = |admin: &Principal| matches!(admin, Principal::User(name) if !prefix.is_empty() && name.starts_with(prefix));
+        let entries = || self.context.admins().iter().filter(|admin| admin.covers(&user));
+        if entries().next().is_some() && !entries().any(is_meant) {
+            return Err(Refusal::Taken {
+                user: login.user,
+                reason: "is in `access.admins` without the prefix",
+            }
+            .into());
+        }
+        let catalogue =
+            self.context.access_catalogue().map_err(|error| TokenError::Undecided(error.to_string()))?;
+        if catalogue.user(&login.user).is_some() {
+            return Err(Refusal::Taken { user: login.user, reason: "has a password" }.into());
+        }
+        Ok(login)
+    }
+
+    /// Completes once `user` gets a password. A login with a token must then end, because the name is somebody else's.
+    #[must_use]
+    pub fn token_login_ended(self, user: String) -> Later<()> {
+        let watched = self.context.attached().map(|handle| handle.watch_catalogue());
+        Box::pin(async move {
+            let Ok(mut watched) = watched else { return };
+            if watched.wait_for(|catalogue| catalogue.user(&user).is_some()).await.is_err() {
+                // The node stops, and ends all connections itself.
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+}

@@ -1,0 +1,40 @@
+//! The finding about nodes that cannot refresh the keys of the OIDC provider.
+
+use tidelog_wire::protocol::{Finding, FindingKind, Level};
+
+use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
+use crate::monitoring::health::limit_kinds::LimitKind;
+use crate::monitoring::health::survey::Survey;
+
+pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
+    let (mut nodes, mut evidence, mut all_have_keys) = (Vec::new(), Vec::new(), true);
+    for report in survey.reports.values() {
+        for limit in &report.limits {
+            let LimitKind::StaleKeys { cause, has_keys } = LimitKind::of(limit) else { continue };
+            let state = if has_keys { "still trusts older keys" } else { "has no key" };
+            evidence.push(format!("node {} {state}: {cause}", report.node));
+            nodes.push(report.node);
+            all_have_keys &= has_keys;
+        }
+    }
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+    let (level, risk) = if all_have_keys {
+        (
+            NOTICE,
+            "This loses no record. Tokens work until 24 hours after the last refresh, unless they have a new key.",
+        )
+    } else {
+        (
+            Level::Degraded,
+            "This loses no record. A node without a key accepts no token. Passwords and certificates work.",
+        )
+    };
+    let summary = format!("{} cannot refresh the keys of the OIDC provider", named("node", &nodes));
+    let next = person(
+        "Start the provider and let the nodes reach it, or correct their `oidc` settings. They retry every 5 s.",
+    );
+    evidence.truncate(LISTED_MAX);
+    vec![Finding { nodes, evidence, ..finding(FindingKind::OidcKeysStale, level, summary, risk, next) }]
+}

@@ -1,0 +1,112 @@
+//! The one place that decrypts records. Fetches, searches, queues and dead letters all read through `super::fetch`.
+//!
+//! 1. The thread that has read and verified stored batches decrypts them, with the keys of their own channel only.
+//! 2. A read ends before a batch that it cannot decrypt, and the next one fails there. No reader gets that batch or passes it.
+//! 3. A key counts as unknown only after the node has confirmed its catalogue, which may lag behind the log.
+//!
+//! Neither failure is damage: the checksums hold, so nothing is marked or repaired.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_engine::encryption::{ChannelKeys, KeyError};
+use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_node::keys::KeysError;
+use tidelog_wire::batch::is_encrypted;
+use tidelog_wire::ids::{LogId, Offset};
+
+use super::Records;
+use super::fetch::range_of;
+use crate::context::CURRENT_MAX;
+use crate::effects::Deadline;
+use crate::error::{BrokerError, not_ready};
+use crate::mutex::Mutex;
+
+/// The verdict shows a wrong tag for this long after a read has met it.
+const REPORTED_FOR: Duration = Duration::from_secs(600);
+
+/// The last batch with a wrong tag in each log of this node.
+#[derive(Debug, Default)]
+pub(super) struct WrongTags(Mutex<BTreeMap<LogId, (Offset, KeyError, Deadline)>>);
+
+/// Decrypts consecutive `batches` of `log`, which end at `next`. Shortens both to the batches before a failure.
+///
+/// Fails only at the first batch.
+pub(super) fn decrypt(
+    log: LogId,
+    keys: impl FnOnce() -> ChannelKeys,
+    batches: &mut Vec<Bytes>,
+    next: &mut Offset,
+) -> Result<(), ReadError> {
+    if !batches.iter().any(|batch| is_encrypted(batch)) {
+        return Ok(());
+    }
+    let (keys, count) = (keys(), batches.len());
+    for stored in std::mem::replace(batches, Vec::with_capacity(count)) {
+        let (offset, _) = range_of(&stored).unwrap_or_default();
+        // A plain batch would keep the ciphertext of the whole read in memory.
+        let plain = if is_encrypted(&stored) {
+            keys.decrypt_bytes(stored)
+        } else {
+            Ok(Bytes::copy_from_slice(&stored))
+        };
+        match plain {
+            Ok(plain) => batches.push(plain),
+            Err(source) if batches.is_empty() => return Err(ReadError::Key { log, offset, source }),
+            Err(_) => {
+                *next = offset;
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Records<'_> {
+    /// The same reader, able to search encrypted batches by time.
+    pub(super) fn with_keys(self, reader: LogReader) -> Result<LogReader, BrokerError> {
+        let keys = self.context.attached()?.keyring().keys(reader.log().generation);
+        Ok(reader.with_cipher(Arc::new(keys)))
+    }
+
+    /// Lets the client retry if a key was only missing in an old catalogue. Otherwise notes the failure for the verdict.
+    /// `deadline` begins as `None`, and limits the waits for all logs of a request.
+    pub(super) async fn confirm_undecryptable(
+        self,
+        error: &mut BrokerError,
+        deadline: &mut Option<Deadline>,
+    ) {
+        let (Ok(handle), effects) = (self.context.attached(), self.context.effects()) else { return };
+        if let BrokerError::WrongTag { log, offset, key } = *error {
+            let noted = (offset, KeyError::Forged { key }, effects.after(REPORTED_FOR));
+            if self.shared.wrong_tags.0.lock().insert(log, noted).is_none() {
+                tracing::error!("{error}");
+            }
+        } else if let BrokerError::UnknownKey { log, key } = *error {
+            let within =
+                deadline.get_or_insert_with(|| effects.after(CURRENT_MAX)).0.saturating_sub(effects.now());
+            let is_unknown = !within.is_zero()
+                && matches!(
+                    Box::pin(handle.keyring().keys_with(log.generation, key, within)).await,
+                    Err(KeysError::Key(_))
+                );
+            // The keys of a deleted channel go before its logs.
+            if !is_unknown || crate::place::group_of(&handle.catalogue(), log).is_err() {
+                *error = not_ready!("key {key} of log {log}");
+            }
+        }
+    }
+
+    /// The logs in which a recent read has met a wrong tag, if they still have that batch. The keyring lists the unknown keys.
+    pub(crate) fn undecryptable(self) -> Vec<(LogId, KeyError)> {
+        let Ok(handle) = self.context.attached() else { return Vec::new() };
+        let mut noted = self.shared.wrong_tags.0.lock();
+        noted.retain(|log, (offset, _, until)| {
+            !self.context.effects().has_passed(*until)
+                && handle.log_start(*log).is_some_and(|start| start <= *offset)
+        });
+        noted.iter().map(|(log, (_, error, _))| (*log, error.clone())).collect()
+    }
+}

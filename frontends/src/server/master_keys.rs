@@ -1,0 +1,76 @@
+//! Loads the master keys of encryption at rest.
+//!
+//! 1. A start loads them before it changes any file, and fails without them.
+//! 2. A running node loads them again after SIGHUP. It reads a file also every 30 s, because Kubernetes replaces a
+//!    Secret without a signal. It repeats a command only after a failure, because a key service counts each call.
+//! 3. If that fails, or a needed key is gone, the node keeps its keys. The verdict then warns of a restart.
+//!
+//! Not here: which keys a node needs (`tidelog_node::keys`).
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_broker::Broker;
+use tidelog_engine::encryption::{KeySource, MasterKeys};
+use tokio::signal::unix::Signal;
+
+use super::error::ServerError;
+use super::signals;
+use crate::config::Settings;
+
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+
+/// The source of a node's master keys.
+pub(super) struct Loader {
+    source: Option<KeySource>,
+    hangups: Signal,
+}
+
+impl Loader {
+    /// Fails if a copy of the records would contain the file with the keys.
+    pub(super) fn new(settings: &Settings) -> Result<Self, ServerError> {
+        if let Some(path) = settings.encryption_key_file.as_ref().and_then(|path| path.canonicalize().ok()) {
+            let archive =
+                settings.archive_url.as_ref().and_then(|url| url.strip_prefix("file://")).map(Path::new);
+            let folders = [Some(settings.data_dir.as_path()), settings.raft_dir.as_deref(), archive];
+            let mut folders = folders.into_iter().filter_map(|folder| folder?.canonicalize().ok());
+            if let Some(folder) = folders.find(|folder| path.starts_with(folder)) {
+                return Err(ServerError::KeysBesideRecords { path, folder });
+            }
+        }
+        let timeout = Duration::from_secs(settings.encryption_key_command_seconds);
+        let command =
+            settings.encryption_key_command.clone().map(|command| KeySource::Command { command, timeout });
+        let source = settings.encryption_key_file.clone().map(KeySource::File).or(command);
+        Ok(Self { source, hangups: signals::hangups()? })
+    }
+
+    /// The keys. There is none without a source.
+    pub(super) async fn load(&self) -> Result<MasterKeys, ServerError> {
+        let Some(source) = self.source.clone() else { return Ok(MasterKeys::default()) };
+        let loaded = tokio::task::spawn_blocking(move || source.load()).await;
+        Ok(loaded.map_err(|error| ServerError::System {
+            action: "load the master keys",
+            source: error.into(),
+        })??)
+    }
+
+    /// Loads the keys again and again, until the node stops. Handles also a SIGHUP that arrived before this call.
+    pub(super) async fn run(mut self, broker: Arc<Broker>) {
+        let reloading = async {
+            let (is_file, mut is_loaded) = (matches!(self.source, Some(KeySource::File(_))), true);
+            while self.source.is_some() {
+                let is_signal = tokio::time::timeout(LOOK_EVERY, self.hangups.recv()).await.is_ok();
+                if is_signal || is_file || !is_loaded {
+                    is_loaded =
+                        broker.reload_master_keys(self.load().await.map_err(|error| error.to_string()));
+                }
+            }
+        };
+        tokio::select! {
+            () = broker.stopped() => {}
+            () = reloading => {}
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Translates between the OIDC provider and the broker, which do not know each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tidelog_broker::{StaleKeys, Tokens};
+use tidelog_oidc::{Error, Login, Provider, Status};
+use tidelog_wire::protocol::{TokenError, TokenLogin};
+
+/// Where the provider sends a browser back to the console.
+pub(crate) const RETURN_PATH: &str = "/console/oidc";
+/// After this time, a Kafka client or a browser must show again that the provider vouches for it.
+pub(crate) const TOKEN_SESSION_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+pub(crate) struct NodeTokens(pub(crate) Arc<Provider>);
+
+impl Tokens for NodeTokens {
+    fn verify<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<TokenLogin, TokenError>> {
+        Box::pin(
+            async move { self.0.verify(token).await.map(token_login).map_err(|error| token_error(&error)) },
+        )
+    }
+
+    fn has_keys(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.0.has_keys())
+    }
+
+    fn user_prefix(&self) -> &str {
+        &self.0.settings().user_prefix
+    }
+
+    fn stale_keys(&self) -> Option<StaleKeys> {
+        let Status { has_keys, failure } = self.0.status();
+        Some(StaleKeys { cause: failure?, has_keys })
+    }
+}
+
+pub(crate) fn token_login(Login { user, roles, valid_for }: Login) -> TokenLogin {
+    TokenLogin { user, roles, valid_ms: valid_for.as_millis().try_into().unwrap_or(u64::MAX) }
+}
+
+pub(crate) fn token_error(error: &Error) -> TokenError {
+    if error.is_undecided() {
+        TokenError::Undecided(error.to_string())
+    } else {
+        TokenError::Refused(error.to_string())
+    }
+}

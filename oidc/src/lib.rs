@@ -1,0 +1,85 @@
+//! Logins with the tokens of an OpenID Connect provider.
+//!
+//! [`Provider::verify`] turns a signed token into a [`Login`]. [`Console`] gets such a token for a browser, and checks it
+//! with the same code. HTTP, files and the wall clock come from an [`Environment`], and timers from tokio.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `token` | the parts of a token, and the rules for its claims |
+//! | `keys` | the provider's keys, and how long each is trusted |
+//! | `signatures` | gives `jsonwebtoken` the algorithms of `ring` |
+//! | `provider` | fetches and stores the keys; lets a login wait for a new one |
+//! | `http` | requests to the provider, and its discovery document |
+//! | `console` | the authorization code flow |
+//!
+//! Not here: which names and roles a cluster accepts (`tidelog-broker`), and sessions (`tidelog-frontends`).
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "each `Error` names its cause, and nobody is logged in after one"
+)]
+
+mod console;
+mod error;
+mod http;
+mod keys;
+mod provider;
+mod signatures;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::time::Duration;
+
+pub use console::{Begun, Console, ConsoleSettings, FLOW_MAX};
+pub use error::Error;
+pub use http::{ANSWER_BYTES_MAX, Answer, Request, is_private_url};
+pub use provider::{Provider, Status};
+
+/// Which tokens are accepted, and what they mean.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The exact value of `iss`. The discovery document is below this URL.
+    pub issuer: String,
+    /// A value that `aud` must have.
+    pub audience: String,
+    /// The claim with the name of the user.
+    pub user_claim: String,
+    /// What comes before that name.
+    pub user_prefix: String,
+    /// A JSON pointer to the roles.
+    pub roles_claim: Option<String>,
+}
+
+/// Who holds a token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Login {
+    /// The name, with its prefix.
+    pub user: String,
+    /// The values of the claim for roles.
+    pub roles: BTreeSet<String>,
+    /// The time until `exp`. Zero if only the allowance between clocks keeps the token valid.
+    pub valid_for: Duration,
+}
+
+/// The result of an effect, or why it has failed.
+pub type Effect<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
+
+/// All effects. The caller limits their time. No error may quote a request or a secret.
+pub trait Environment: std::fmt::Debug + Send + Sync {
+    /// The time since 1970.
+    fn now(&self) -> Duration;
+
+    /// Sends a request. It follows no redirect, and stops reading behind [`ANSWER_BYTES_MAX`].
+    fn send(&self, request: Request) -> Effect<'_, Answer>;
+
+    /// The key set that the operator provides. `None`: the provider has it.
+    fn configured_keys(&self) -> Effect<'_, Option<String>>;
+
+    /// The secret of the console's client. `None` for a public client.
+    fn client_secret(&self) -> Effect<'_, Option<String>>;
+
+    /// Replaces the text that the next [`Provider::new`] gets.
+    fn store(&self, keys: String) -> Effect<'_, ()>;
+}

@@ -1,0 +1,121 @@
+//! The commands for encryption at rest: enable, rotate, status and retire.
+//!
+//! 1. One request begins a change, if all members have the master key.
+//! 2. The nodes carry it out by themselves. The procedure only asks until logs, members and archive have completed it.
+//!
+//! So the procedure has no state, and a repetition continues after any failure.
+
+use std::time::Duration;
+
+use tidelog_wire::keys::MasterKeyId;
+pub use tidelog_wire::protocol::KeyStatus;
+use tidelog_wire::protocol::{ErrorReply, KeyAnswer, KeyRequest, as_cause};
+
+use crate::Progress;
+use crate::client::AdminClient;
+use crate::error::{OperationError, Result};
+
+/// Time between two requests.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Longest time without progress of a change.
+const STALLED_MAX: Duration = Duration::from_secs(60);
+/// Longest time in which a node reads the archive.
+const INVENTORY_MAX: Duration = Duration::from_secs(3600);
+
+/// Lets all channels encrypt with `master`, or with the first key of a node. On return, no log takes plain records. The
+/// result does not cover the archive. `progress` counts channels.
+///
+/// # Errors
+/// After [`OperationError::KeysUnfinished`] the nodes go on. A refused request has changed nothing.
+pub async fn enable(
+    client: &AdminClient,
+    master: Option<MasterKeyId>,
+    progress: &dyn Progress,
+) -> Result<KeyStatus> {
+    change(client, KeyRequest::Enable { master }, progress).await
+}
+
+/// Moves all live channels `to` another master key, and gives each a fresh key. On return, they need no other master
+/// key, on any member or in the archive. Otherwise as [`enable`].
+///
+/// # Errors
+/// As [`enable`].
+pub async fn rotate(client: &AdminClient, to: MasterKeyId, progress: &dyn Progress) -> Result<KeyStatus> {
+    change(client, KeyRequest::Rotate { to }, progress).await
+}
+
+/// What needs which master key, and what is still plain.
+///
+/// # Errors
+/// The meta group has no majority. A node or an archive that does not answer is in [`KeyStatus::unknown`].
+pub async fn status(client: &AdminClient) -> Result<KeyStatus> {
+    read(client, true).await
+}
+
+/// Retires a master key. On return, no live channel and no member needs it. The result does not cover the archive.
+///
+/// # Errors
+/// Something needs the key, or may need it.
+pub async fn retire(client: &AdminClient, master: MasterKeyId) -> Result<KeyStatus> {
+    repeat(client, KeyRequest::Retire { master }, STALLED_MAX, &()).await?;
+    read(client, false).await.map_err(|error| unfinished(master, error))
+}
+
+async fn change(client: &AdminClient, request: KeyRequest, progress: &dyn Progress) -> Result<KeyStatus> {
+    let KeyAnswer::Done(master) = repeat(client, request, STALLED_MAX, &()).await? else {
+        return Err(OperationError::NoResult);
+    };
+    let finished = repeat(client, KeyRequest::Finish { master }, STALLED_MAX, progress).await;
+    progress.finish();
+    finished.map_err(|error| unfinished(master, error))?;
+    read(client, false).await.map_err(|error| unfinished(master, error))
+}
+
+/// The error of a step behind a committed change.
+fn unfinished(master: MasterKeyId, error: OperationError) -> OperationError {
+    let why = if let OperationError::KeysUnchecked { why } = error { why } else { error.to_string() };
+    OperationError::KeysUnfinished { master, why: as_cause(&why) }
+}
+
+async fn read(client: &AdminClient, with_archive: bool) -> Result<KeyStatus> {
+    let answer = repeat(client, KeyRequest::Status { with_archive }, INVENTORY_MAX, &()).await?;
+    if let KeyAnswer::Status(status) = answer { Ok(*status) } else { Err(OperationError::NoResult) }
+}
+
+/// Repeats a request while a node works on it, for at most `stalled_max` without progress. `Finish` also outlasts the
+/// failure of that node.
+async fn repeat(
+    client: &AdminClient,
+    request: KeyRequest,
+    stalled_max: Duration,
+    progress: &dyn Progress,
+) -> Result<KeyAnswer> {
+    let (mut asked, mut fewest, mut advanced) = (None, None::<u64>, client.now());
+    loop {
+        let why = match client.keys(asked.take(), request).await {
+            Ok(KeyAnswer::Working { node, left, waits_for }) => {
+                if fewest.is_none_or(|fewest| left < fewest) {
+                    match fewest.replace(left) {
+                        Some(before) => progress.advance(before - left),
+                        None => progress.start(left),
+                    }
+                    advanced = client.now();
+                }
+                asked = Some(node);
+                waits_for
+            }
+            Ok(answer) => return Ok(answer),
+            Err(error) if error.reply.as_ref().is_some_and(ErrorReply::is_undecodable) => {
+                return Err(OperationError::KeysUnsupported);
+            }
+            Err(error) if error.refusal().is_none() && matches!(request, KeyRequest::Finish { .. }) => {
+                error.message
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if client.now().saturating_sub(advanced) >= stalled_max {
+            return Err(OperationError::KeysUnchecked { why });
+        }
+        client.sleep(PAUSE).await;
+    }
+}

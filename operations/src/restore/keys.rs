@@ -1,0 +1,175 @@
+//! Finds the keys of a restore, and checks that the cluster can open them, before anything changes.
+//!
+//! A key may be in several catalogues and key files, and one that opens is enough. So an old backup needs only
+//! the newest master key, and neither a lost catalogue nor a lost key file costs a record.
+//!
+//! The keys of the passwords take part in each rotation. If they open and those of a channel do not, that channel was deleted
+//! before a rotation, and may be erased on purpose. A restore of everything lists it as missing, and restores the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidelog_archive::ListedKeys;
+use tidelog_engine::encryption::KeyError;
+use tidelog_state::archived::ArchivedState;
+use tidelog_state::keys::PASSWORDS;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{Generation, GroupId};
+use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
+use tidelog_wire::protocol::{KeyAnswer, KeyRequest};
+
+use super::plan::SavedChannel;
+use super::report::Restored;
+use super::source::Source;
+use crate::client::AdminClient;
+use crate::concurrently::each;
+use crate::copy::{SourceKeys, by_master};
+use crate::error::Result;
+
+/// Channels whose key files are read at the same time.
+const CHANNELS_AT_ONCE: usize = 16;
+
+/// The keys that a restore needs, each under all master keys that were found.
+struct Found {
+    /// The master keys of the nodes. `None` if they do not encrypt.
+    given: Option<BTreeSet<MasterKeyId>>,
+    listed: ListedKeys,
+    wrapped: BTreeMap<Generation, Vec<WrappedKey>>,
+}
+
+impl Found {
+    fn of(&self, owner: Generation) -> &[WrappedKey] {
+        self.wrapped.get(&owner).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn is_given(&self, master: MasterKeyId) -> bool {
+        self.given.as_ref().is_some_and(|given| given.contains(&master))
+    }
+
+    /// The keys that the nodes cannot open.
+    fn closed(&self, owner: Generation) -> BTreeSet<KeyId> {
+        let keys = self.of(owner);
+        let open: BTreeSet<_> = keys.iter().filter(|key| self.is_given(key.master)).map(|key| key.id).collect();
+        keys.iter().map(|key| key.id).filter(|id| !open.contains(id)).collect()
+    }
+
+    fn lacks_keys(&self) -> bool {
+        self.given.is_some() && self.wrapped.keys().any(|owner| !self.closed(*owner).is_empty())
+    }
+
+    fn add_copies(&mut self, catalogue: &Catalogue) {
+        for (owner, keys) in catalogue.all_keys() {
+            let (closed, mut copies) = (self.closed(owner), keys.to_vec());
+            copies.retain(|key| closed.contains(&key.id) && self.is_given(key.master));
+            self.wrapped.entry(owner).or_default().extend(copies);
+        }
+    }
+
+    fn open(&self, owner: Generation) -> Result<Option<Arc<SourceKeys>>> {
+        let (closed, mut files) = (self.closed(owner), self.listed.get(&owner).into_iter().flatten());
+        match files.find(|(key, master)| closed.contains(key) && self.is_given(*master)) {
+            Some((key, _)) => Err(KeyError::KeyDamaged { key: *key }.into()),
+            None => SourceKeys::new(self.of(owner), self.given.as_ref()),
+        }
+    }
+}
+
+/// Asks the cluster to store the key files of its live channels again. If that fails, the restore names what it still lacks.
+async fn store_key_files(client: &AdminClient) {
+    let status = client.keys(None, KeyRequest::Status { with_archive: false }).await;
+    if let Ok(KeyAnswer::Status(status)) = status
+        && let Some(master) = status.current
+    {
+        drop(client.keys(None, KeyRequest::Finish { master }).await);
+    }
+}
+
+impl Source {
+    /// Gives each of the `channels` its keys. If the restore `is_all`, leaves out the erased ones, and returns the keys of the
+    /// passwords. If the archive `is_own`, the cluster can replace lost key files.
+    pub(super) async fn find_keys(
+        &self,
+        client: &AdminClient,
+        channels: &mut Vec<SavedChannel>,
+        is_all: bool,
+        is_own: bool,
+        restored: &mut Restored,
+    ) -> Result<Option<Arc<SourceKeys>>> {
+        let given = client.master_keys().await?;
+        // Then the catalogue is newer than all records.
+        let is_exact = self.backup.is_some() && restored.missing.is_empty();
+        let owners: Vec<Generation> =
+            channels.iter().map(|channel| channel.generation).chain(is_all.then_some(PASSWORDS)).collect();
+        let mut found = self.read_keys(&owners, given.as_ref(), is_exact).await?;
+        if is_own && found.lacks_keys() {
+            store_key_files(client).await;
+            found = self.read_keys(&owners, given.as_ref(), is_exact).await?;
+        }
+        if found.lacks_keys() {
+            self.search_catalogues(&mut found).await?;
+        }
+        let (passwords, has_passwords) = (found.open(PASSWORDS)?, !found.of(PASSWORDS).is_empty());
+        for channel in std::mem::take(channels) {
+            match found.open(channel.generation) {
+                Ok(keys) => channels.push(SavedChannel { keys, ..channel }),
+                Err(error) if !has_passwords => return Err(error),
+                Err(error) => restored.missing.push(format!("channel `{}`: {error}", channel.template.name)),
+            }
+        }
+        Ok(passwords)
+    }
+
+    async fn read_keys(
+        &self,
+        owners: &[Generation],
+        given: Option<&BTreeSet<MasterKeyId>>,
+        is_exact: bool,
+    ) -> Result<Found> {
+        let listed = self.archive.listed_keys(None).await?;
+        let read = |generation| self.keys_of(generation, listed.contains_key(&generation), is_exact);
+        let generations = owners.to_vec();
+        let wrapped = each(generations, CHANNELS_AT_ONCE, read).await?;
+        Ok(Found { given: given.cloned(), listed, wrapped: owners.iter().copied().zip(wrapped).collect() })
+    }
+
+    /// Looks for the same keys under other master keys in all archived catalogues, the newest first.
+    async fn search_catalogues(&self, found: &mut Found) -> Result<()> {
+        let mut checkpoints = self.archive.checkpoints().await?;
+        checkpoints.retain(|stored| stored.group == GroupId::META);
+        while found.lacks_keys()
+            && let Some(stored) = checkpoints.pop()
+        {
+            let bytes = match self.archive.checkpoint(&stored).await {
+                Err(error) if error.is_loss() => continue,
+                bytes => bytes?,
+            };
+            let mut state = ArchivedState::default();
+            // That of a later release must not stop the restore of an older backup.
+            if state.add(GroupId::META, &bytes).is_ok()
+                && let Some(catalogue) = &state.catalogue
+            {
+                found.add_copies(catalogue);
+            }
+        }
+        Ok(())
+    }
+
+    /// The keys of a channel under all their master keys. If the catalogue `is_exact`, only those that it has: later ones may
+    /// need a later master key.
+    async fn keys_of(
+        &self,
+        generation: Generation,
+        has_files: bool,
+        is_exact: bool,
+    ) -> Result<Vec<WrappedKey>> {
+        let saved =
+            self.state.catalogue.as_ref().map(|catalogue| catalogue.keys_of(generation)).unwrap_or_default();
+        let mut all: BTreeSet<_> = saved.iter().copied().collect();
+        if has_files {
+            all.extend(self.archive.keys(generation).await?);
+        }
+        let mut keys = by_master(&all);
+        keys.retain(|key| !is_exact || saved.iter().any(|known| known.id == key.id));
+        Ok(keys)
+    }
+}

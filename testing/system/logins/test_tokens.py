@@ -1,0 +1,103 @@
+"""Good and bad tokens over SASL, over HTTP and in `tidelog token check`. The gate runs this file, on one node."""
+
+import json
+import time
+
+import pytest
+
+from system.harness.processes import attempt, until
+from system.logins.signed import NOT_AUTHORIZED, OTHER_MECHANISM, TOKEN, Key, Sasl, http, start
+
+KEY = Key("first")
+
+
+@pytest.fixture(scope="module")
+def node(new_cluster):
+    with new_cluster() as cluster:
+        yield start(cluster, KEY, access_admins="client:*,user:sso.root", logging_level="debug")
+
+
+def test_a_token_gives_its_user_and_roles(node):
+    assert 590 < Sasl(node.servers).log_in(KEY.token(), identity="a=shop") <= 600
+    assert [Sasl(node.servers).log_in(KEY.token(seconds)) for seconds in (-30, 1e15)] == [30, 3_600]
+    answer = http(node, KEY.token())
+    assert json.load(answer)["user"] == "sso.shop" and "Set-Cookie" not in answer.headers
+    tokens = [KEY.token(), KEY.token(groups=[]), KEY.token(sub="root", groups=[])]
+    allowed = [http(node, token, "/v1/channels/orders/records").status == 200 for token in tokens]
+    assert allowed == [True, False, True]
+    checked = node.json("token", "check", given=KEY.token() + "\n")
+    assert (checked["user"], checked["roles"]) == ("sso.shop", ["programs"])
+
+
+def test_a_bad_token_is_refused_with_its_reason_and_never_logged(node):
+    node.add_user("sso.local", "sesame")
+    for token, reason in [
+        ("opaque", "E2701"),
+        (KEY.token(alg="none"), "unsigned"),
+        (Key(KEY.name).token(), "E2703"),
+        (KEY.token(iss="https://other"), "issuer `https://other`"),
+        (KEY.token(aud="console"), "audience `console`"),
+        (KEY.token(-61), "expired"),
+        (KEY.token(sub="sh*"), "E2721"),
+        (KEY.token(sub="x" * 125), "E2721"),
+        (KEY.token(groups=["a\nb"]), "E2722"),
+        (KEY.token(groups=[*map(str, range(257))]), "257 roles"),
+        (KEY.token(sub="local"), "has a password"),
+    ]:
+        answer = http(node, token)
+        assert answer.status == 401 and 'Bearer error="invalid_token"' in answer.headers.get_all("WWW-Authenticate")
+        texts = [json.load(answer)["error"], Sasl(node.servers).refusal(token)]
+        for text in [*texts, node.refuses(reason, "token", "check", given=token)]:
+            assert reason in text and token not in text
+    assert "authorization id" in Sasl(node.servers).refusal(KEY.token(), identity="a=admin")
+    assert TOKEN not in node.refuses("E2740", "token", "check", KEY.token())
+    until("the log has a reason", lambda: "reason=E27" in node.log(0))
+    assert TOKEN not in node.log(0)
+
+
+def test_a_new_login_changes_only_the_roles(node):
+    client = Sasl(node.servers)
+    for groups, error in [(["programs"], 0), ([], NOT_AUTHORIZED), (["programs"], 0)]:
+        client.log_in(KEY.token(groups=groups))
+        assert client.describe() == error
+    assert "another user" in client.refusal(KEY.token(sub="root"))
+    client = Sasl(node.servers)
+    client.log_in(KEY.token())
+    assert client.choose("PLAIN") == OTHER_MECHANISM and client.is_closed()
+
+
+def test_a_password_for_the_name_ends_the_connections_of_tokens(node):
+    client = Sasl(node.servers)
+    client.log_in(KEY.token(sub="taken"))
+    node.add_user("sso.taken", "sesame")
+    assert client.is_closed()
+
+
+def test_an_event_stream_ends_with_its_token(node):
+    began, stream = time.monotonic(), http(node, KEY.token(2), "/v1/channels/orders/events")
+    assert stream.status == 200
+    for _ in stream:
+        assert time.monotonic() - began < 30
+    assert time.monotonic() - began > 1.9
+
+
+def test_the_doctor_warns_of_a_rule_for_every_user(node):
+    for rule, warns in [("user:sso.*", False), ("user:*", True)]:
+        node.run("acl", "add", rule, "read", "channel:news")
+        assert any("covers every token" in note for note in node.report("doctor")["notes"]) == warns
+
+
+def test_unsafe_settings_are_refused(programs, tmp_path):
+    def check(text):
+        (tmp_path / "node.toml").write_text(text)
+        return attempt(programs / "tidelogd", "--check-config", "--config", tmp_path / "node.toml")
+
+    good = '[oidc]\nissuer = "https://a"\naudience = "t"\nconsole = { client_id = "c", url = "https://b" }'
+    assert 'console.client_id = "c"' in check(check(good).stdout).stdout
+    for old, new, key in [
+        ("https://a", "http://a", "oidc.issuer"),
+        ('"t"', '""', "oidc.audience"),
+        ('"c"', '"t"', "oidc.console.client_id"),
+        ("https://b", "", "oidc.console.url"),
+    ]:
+        assert f"key `{key}`" in check(good.replace(old, new)).stderr

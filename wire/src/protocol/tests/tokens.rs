@@ -1,0 +1,26 @@
+//! One message of each kind about tokens.
+
+use super::frames;
+use crate::protocol::{AccessRequest, Answer, ErrorReply, Request, Token, TokenError, TokenLogin};
+
+pub(super) fn requests() -> Vec<Request> {
+    let check = AccessRequest::CheckToken(Token("a.b.c".to_owned()));
+    [check, AccessRequest::TokenPrefix].map(Request::Access).into()
+}
+
+pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
+    let login = TokenLogin { user: "sso.shop".to_owned(), roles: ["ops".to_owned()].into(), valid_ms: 9 };
+    vec![
+        Ok(Answer::Token(Ok(login))),
+        Ok(Answer::Token(Err(TokenError::Refused("no".to_owned())))),
+        Ok(Answer::Token(Err(TokenError::Undecided("later".to_owned())))),
+        Ok(Answer::TokenPrefix(Some("sso.".to_owned()))),
+    ]
+}
+
+#[test]
+fn version_1_bytes_of_tokens_never_change() {
+    let found = frames(&requests(), &answers());
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-tokens.bin").as_slice());
+    assert!(!format!("{:?}", requests()).contains("a.b.c"));
+}

@@ -1,0 +1,38 @@
+//! The check of a token of an OIDC provider, and its results.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bincode::{Decode, Encode};
+
+/// The text of a token. Its debug output omits it.
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Token(pub String);
+
+impl fmt::Debug for Token {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Token(..)")
+    }
+}
+
+/// Who holds a token.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct TokenLogin {
+    /// The name of the user, with `oidc.user_prefix`.
+    pub user: String,
+    /// The names of the roles.
+    pub roles: BTreeSet<String>,
+    /// Milliseconds until the token expires. 0 if only the allowance between clocks keeps it valid.
+    pub valid_ms: u64,
+}
+
+/// Why a token gives no login. Each text begins with an error code, and never contains the token.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+pub enum TokenError {
+    /// A retry with this token does not help.
+    #[error("{0}")]
+    Refused(String),
+    /// The node lacks the provider's keys or its own users. The token may be good.
+    #[error("{0}")]
+    Undecided(String),
+}
