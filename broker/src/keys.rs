@@ -19,6 +19,7 @@ use tidelog_engine::encryption::{KeyError, MasterKeys};
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
+use tidelog_state::cluster::NodeState;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::Generation;

@@ -62,7 +62,8 @@ impl<'a> Unverified<'a> {
 
 /// A provider signs other tokens with the same keys (RFC 8725, section 3.11).
 fn check_purpose(header: &Value, claims: &Value) -> Result<(), Error> {
-    let kind = |part: &Value| part.get("typ").and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase();
+    let kind =
+        |part: &Value| part.get("typ").and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase();
     let of_header = kind(header);
     let explicit = of_header.trim_start_matches("application/").strip_suffix("+jwt");
     // Keycloak names the purpose in a claim.

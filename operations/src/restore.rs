@@ -117,7 +117,9 @@ pub async fn run(
         false => None,
     };
     let mut saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
-    let passwords = Box::pin(source.find_keys(client, &mut saved, wanted.is_all(), archive.id() == own, &mut restored)).await?;
+    let passwords =
+        Box::pin(source.find_keys(client, &mut saved, wanted.is_all(), archive.id() == own, &mut restored))
+            .await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
     let scope = Scope { is_all: wanted.is_all() && !is_partial, is_own: archive.id() == own };
     let (mut quotas, mut defaults) = (None, None);

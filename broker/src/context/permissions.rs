@@ -145,18 +145,25 @@ impl Context {
     }
 
     /// As [`Context::may`], for a principal in whose name the node works while no client is there. A user without a password
-    /// may have any role, so each denial for a role counts.
+    /// may have any role, so each denial for a role counts. A client may have any address, so each denial for a range does.
     pub(crate) fn may_unattended(&self, operation: Operation, channel: &str) -> bool {
         let kind = ResourceKind::Channel;
         let Ok(catalogue) = self.attached().map(|handle| handle.catalogue()) else { return false };
-        let may_have_roles =
-            matches!(self.limited_client(), Some(Principal::User(name)) if catalogue.user(name).is_none());
-        let is_denied = may_have_roles
-            && catalogue.acls().iter().any(|(key, listed)| {
-                matches!((key.effect, &key.principal, key.from), (Effect::Deny, Principal::Role(_), None))
+        let is_denied = self.limited_client().is_some_and(|client| {
+            let may_have_roles = matches!(client, Principal::User(name) if catalogue.user(name).is_none());
+            let mut denials = catalogue.acls().iter().filter(|(key, listed)| {
+                key.effect == Effect::Deny
                     && key.resource.covers(kind, channel)
                     && listed.contains(&operation)
             });
+            denials.any(|(key, _)| {
+                let mut anywhere = key.clone();
+                anywhere.from = None;
+                // A role has no address, and only an administrator can name one.
+                !matches!(client, Principal::Role(_)) && anywhere.holds_for(client, &Attributes::default())
+                    || may_have_roles && matches!(key.principal, Principal::Role(_))
+            })
+        });
         !is_denied && self.may(operation, kind, channel)
     }
 

@@ -79,6 +79,8 @@ impl Keys<'_> {
         }
         if status.current.is_some() {
             status.unfinished.extend(finished.as_ref().err().map(awaited));
+            let forgotten = forgotten_rotations(&status, &handle.catalogue());
+            status.unfinished.extend(forgotten);
             let answers = starts.into_iter().map(|(_, answer)| answer);
             status.plain_channels.extend(plain_channels(&catalogue, answers));
         }
@@ -112,6 +114,21 @@ impl Keys<'_> {
         };
         Some(ended.unwrap_or_else(|_| Err("the node stops".to_owned())))
     }
+}
+
+/// The rotations that only the archive remembers, because an unsafe recovery has continued with an older disk.
+fn forgotten_rotations(status: &KeyStatus, catalogue: &Catalogue) -> Vec<String> {
+    let (known, mut lines) = (catalogue.known_master_keys(), Vec::new());
+    for MasterKeyUse { id, loaded_by, backups, deleted_channels, .. } in &status.keys {
+        let is_archived = !(backups.is_empty() && deleted_channels.is_empty());
+        if is_archived && !loaded_by.is_empty() && !known.contains(id) {
+            lines.push(format!(
+                "a recovery has undone the rotation to master key {id}, so a retired key may be in use: run \
+                 `tidelog keys rotate --to {id}`"
+            ));
+        }
+    }
+    lines
 }
 
 /// Changes the entry of a master key, which it adds if necessary.

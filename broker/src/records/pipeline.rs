@@ -410,12 +410,16 @@ impl ProducePipeline {
         }
         if let (true, Ok(node)) = (progress.has_no_timeout(), records.context.attached()) {
             let (mut progress, within) = (progress.clone(), records.context.limits().request);
+            let key = appends.first().and_then(|first| unanswered::AppliedKey::of(node, first));
+            let barrier = move || async move {
+                node.barrier(within).await && key.is_some_and(|key| key.is_newest(node))
+            };
             let propose = move || {
                 let (submitted, handle) =
                     (records.submit_run(&mut progress, appends.clone()), records.to_handle());
                 async move { handle.records().appended_alone(submitted).await }.boxed()
             };
-            let taken = unanswered::append(records.context.effects(), propose, move || node.barrier(within));
+            let taken = unanswered::append(records.context.effects(), propose, barrier);
             return (places, Results::Unanswered(taken.boxed().await));
         }
         (places, Results::Submitted(records.submit_run(progress, appends)))

@@ -4,7 +4,8 @@
 //!    followers and administrators use its memory too.
 //! 2. The node proposes the batch again until the core takes it, or refuses it for another reason. Only then does it
 //!    propose the next batch of the connection, so none overtakes. It does not wait for the commit.
-//! 3. If another node leads, the front-end may forward the batch there.
+//! 3. While the key of the log changes, apply may still refuse the batch. Then the node does wait for the outcome.
+//! 4. If another node leads, the front-end may forward the batch there.
 //!
 //! A batch is repeated only after an error that says that nothing was appended. So no record is stored twice.
 
@@ -13,12 +14,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
+use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::LogId;
+use tidelog_wire::keys::KeyId;
 use tidelog_wire::protocol::{Answer, Request};
 
 use super::Records;
-use super::produce::Acknowledged;
+use super::produce::{Acknowledged, Append};
 use crate::effects::{Effects, Later};
 use crate::error::BrokerError;
 use crate::forwarding::is_worth_repeating;
@@ -29,8 +32,30 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// A node that has just started is ready within this time, and an election has ended.
 const NOT_READY_MAX: Duration = Duration::from_secs(10);
 
+/// The key that a log demands before the proposal of a batch.
+#[derive(Clone, Copy)]
+pub(super) struct AppliedKey {
+    log: LogId,
+    key: Option<KeyId>,
+}
+
+impl AppliedKey {
+    /// `None` while an entry of an earlier leader may still change the key.
+    pub(super) fn of(node: &NodeHandle, &Append { log, group, .. }: &Append) -> Option<Self> {
+        let serves = group.and_then(|group| node.status(group)).is_some_and(|status| status.serves);
+        (serves || node.keyring().master_keys().is_empty())
+            .then(|| Self { log, key: node.readers().log_key(log).map(|mark| mark.key) })
+    }
+
+    /// Ask after the core has taken the batch. A leader gives a log only the key in its catalogue. If that is still this
+    /// one, no change precedes the batch.
+    pub(super) fn is_newest(self, node: &NodeHandle) -> bool {
+        node.catalogue().current_key(self.log.generation) == self.key
+    }
+}
+
 /// Calls `propose` until the raft core has taken the batch, or has refused it for good. Returns the outcome to come.
-/// `barrier` waits until the core has decided that, and returns false if it cannot tell.
+/// `barrier` waits until the core has decided that, and returns false if it cannot tell, or if apply may refuse the key.
 pub(super) async fn append<T: Send + 'static, F: Future<Output = bool>>(
     effects: &Effects,
     mut propose: impl FnMut() -> Later<Result<T, BrokerError>>,

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tidelog_archive::{
-    Absent, Archive, ArchivedSegment, Backup, BackupLog, ListedKeys, StoredCheckpoint, StoredLog, history_up_to,
+    Absent, Archive, ArchivedSegment, Backup, BackupLog, ListedKeys, StoredCheckpoint, StoredLog,
+    history_up_to,
 };
 use tidelog_engine::replica::EntryId;
 use tidelog_state::archived::ArchivedState;
@@ -105,7 +106,8 @@ impl Store {
         let channels: BTreeSet<_> = backup.logs.iter().map(|log| log.log.generation).collect();
         let mut missing = 0;
         for generation in channels {
-            let listed: BTreeSet<_> = self.keys.get(&generation).into_iter().flatten().map(|(id, _)| *id).collect();
+            let listed: BTreeSet<_> =
+                self.keys.get(&generation).into_iter().flatten().map(|(id, _)| *id).collect();
             missing += saved.keys_of(generation).iter().filter(|key| !listed.contains(&key.id)).count();
         }
         Ok(missing)

@@ -49,7 +49,8 @@ impl Found {
     /// The keys that the nodes cannot open.
     fn closed(&self, owner: Generation) -> BTreeSet<KeyId> {
         let keys = self.of(owner);
-        let open: BTreeSet<_> = keys.iter().filter(|key| self.is_given(key.master)).map(|key| key.id).collect();
+        let open: BTreeSet<_> =
+            keys.iter().filter(|key| self.is_given(key.master)).map(|key| key.id).collect();
         keys.iter().map(|key| key.id).filter(|id| !open.contains(id)).collect()
     }
 

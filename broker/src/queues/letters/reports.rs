@@ -38,7 +38,11 @@ pub(in crate::queues) fn restored(node: &NodeHandle, log: LogId, report: Failure
 }
 
 /// Fails while the catalogue of this node may be older than the key of a report. A letter is written only once, so it waits.
-pub(super) async fn confirm_key(node: &NodeHandle, log: LogId, stored: &FailureReport) -> Result<(), KeysError> {
+pub(super) async fn confirm_key(
+    node: &NodeHandle,
+    log: LogId,
+    stored: &FailureReport,
+) -> Result<(), KeysError> {
     let Some(Err(KeyError::UnknownKey { key })) = unsealed(node, log, stored) else { return Ok(()) };
     match node.keyring().keys_with(log.generation, key, CURRENT_MAX).await {
         Ok(_) | Err(KeysError::Key(_)) => Ok(()),
@@ -49,11 +53,18 @@ pub(super) async fn confirm_key(node: &NodeHandle, log: LogId, stored: &FailureR
 /// The reverse of [`stored`].
 pub(super) fn original(node: &NodeHandle, log: LogId, stored: FailureReport) -> FailureReport {
     let Some(plain) = unsealed(node, log, &stored) else { return stored };
-    plain.ok().and_then(|plain| FailureReport::from_bytes(&plain).ok()).unwrap_or_else(|| without_key(&stored))
+    plain
+        .ok()
+        .and_then(|plain| FailureReport::from_bytes(&plain).ok())
+        .unwrap_or_else(|| without_key(&stored))
 }
 
 /// `None` for a plain report.
-fn unsealed(node: &NodeHandle, log: LogId, stored: &FailureReport) -> Option<Result<Zeroizing<Vec<u8>>, KeyError>> {
+fn unsealed(
+    node: &NodeHandle,
+    log: LogId,
+    stored: &FailureReport,
+) -> Option<Result<Zeroizing<Vec<u8>>, KeyError>> {
     (stored.message == ENCRYPTED).then(|| {
         let sealed = BASE64_STANDARD.decode(&stored.output).unwrap_or_default();
         node.keyring().keys(log.generation).unseal(CONTEXT, &sealed)

@@ -348,7 +348,9 @@ impl<'a> Origin<'a> {
     ) -> Result<Option<Record>, String> {
         let node = self.queues.context.attached().map_err(|error| error.to_string())?;
         if let Some(stored) = &dead.report {
-            Box::pin(reports::confirm_key(node, self.log, stored)).await.map_err(|error| error.to_string())?;
+            Box::pin(reports::confirm_key(node, self.log, stored))
+                .await
+                .map_err(|error| error.to_string())?;
         }
         let report = dead.report.clone().map(|stored| reports::original(node, self.log, stored));
         let headers = notice(self.group, self.channel, self.log.partition, &Dead { report, ..*dead });

@@ -13,19 +13,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
+use tidelog_engine::encryption::key_file;
 use tidelog_engine::storage::Storage;
 use tidelog_node::unsafe_recovery::evidence::ReplicaEvidence;
 use tidelog_node::unsafe_recovery::majority::{self, Left};
 use tidelog_node::unsafe_recovery::{self, Loss, RecoverError};
+use tidelog_state::keys::PASSWORDS;
 use tidelog_wire::ids::NodeId;
 
 use super::arguments::Recover;
 use super::survivor;
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::output::Output;
+use crate::output::{Output, warn};
 use crate::owners::KeepOwner;
 use crate::times::now;
+
+const FORGETS_KEYS: &str = "if this disk has missed a rotation, a recovery makes the older master key current again, even a \
+     retired one: check `tidelog keys status` before clients write, and repeat `keys rotate` and `keys retire`";
 
 /// Describes a loss. `is_accepted` if the node was recovered, and not only examined.
 fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
@@ -95,6 +100,10 @@ fn print(dir: &Path, loss: &Loss, is_accepted: bool, output: &Output) {
 pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Output) -> Result<()> {
     let dir = files::absolute(&recover.data_dir)?;
     let storage: Arc<dyn Storage> = Arc::new(KeepOwner);
+    // Each node of a cluster that encrypts has these files.
+    if storage.list(&key_file::directory(&dir, PASSWORDS)).is_ok_and(|files| !files.is_empty()) {
+        warn(FORGETS_KEYS);
+    }
     let lost: BTreeSet<NodeId> = recover.lost_nodes.iter().copied().map(NodeId).collect();
     let of_one = if lost.is_empty() { Some(unsafe_recovery::examine(&storage, &dir, now())) } else { None };
     let of_one = match of_one {
