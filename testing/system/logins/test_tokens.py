@@ -25,7 +25,8 @@ def test_a_token_gives_its_user_and_roles(node):
     tokens = [KEY.token(), KEY.token(groups=[]), KEY.token(sub="root", groups=[])]
     allowed = [http(node, token, "/v1/channels/orders/records").status == 200 for token in tokens]
     assert allowed == [True, False, True]
-    checked = node.json("token", "check", given=KEY.token() + "\n")
+    (node.folder / "token.txt").write_text(KEY.token() + "\n")
+    checked = node.json("token", "check", "token.txt")
     assert (checked["user"], checked["roles"]) == ("sso.shop", ["programs"])
 
 

@@ -85,7 +85,8 @@ fn every_daily_command_has_examples_and_they_work() {
 
     // Those of `mirror` need a second cluster, so `testing/system/mirror/test_pages.py` runs them.
     // Those of `keys` need master keys, and are steps of `testing/system/encryption/test_story.py`.
-    let runs_here = |line: &&String| !line.starts_with("tidelog mirror") && !line.starts_with("tidelog keys");
+    // That of `token` needs a provider, and is in `testing/system/logins/test_tokens.py`.
+    let runs_here = |line: &&String| !matches!(line.split(' ').nth(1), Some("mirror" | "keys" | "token"));
     for example in examples.iter().filter(runs_here) {
         run(&cluster, home.path(), example);
     }

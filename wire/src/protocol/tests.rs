@@ -247,8 +247,10 @@ fn oversized_and_contradictory_lengths_are_refused_before_anything_is_read() {
     };
     assert!(matches!(lengths(u32::MAX, 0), Err(ProtocolError::FrameTooLarge { part: "frame", .. })));
     assert!(matches!(lengths(70_000, 66_000), Err(ProtocolError::FrameTooLarge { part: "header", .. })));
+    // The largest payload is an encrypted batch of 16 MiB.
+    assert_eq!(lengths(16 * 1024 * 1024 + 52 + 4, 0), Ok(None));
     assert!(matches!(
-        lengths(16 * 1024 * 1024 + 5, 0),
+        lengths(16 * 1024 * 1024 + 52 + 5, 0),
         Err(ProtocolError::FrameTooLarge { part: "payload", .. })
     ));
     assert!(matches!(lengths(3, 0), Err(ProtocolError::FrameLengths { .. })));

@@ -369,7 +369,9 @@ impl Disk<'_> {
     fn named(&self, machines: &mut Machines, group: GroupId, replica: ReplicaId, held: Held) -> GroupStart {
         let catalogue = machines.catalogue();
         let placement = catalogue.group(group);
-        let genesis = catalogue.genesis_of(group, replica, self.identity.node);
+        let is_listed = placement.is_some_and(|known| known.replicas.contains_key(&replica));
+        // A first member that was removed before it stored anything has the same files as a new one.
+        let genesis = catalogue.genesis_of(group, replica, self.identity.node).filter(|_| is_listed);
         let Beginning { first, start, .. } = held.begin(group, replica, genesis);
         if let Some(first) = first {
             if let Err(error) = self.engine.write_checkpoint(&first) {
@@ -379,7 +381,7 @@ impl Disk<'_> {
             && start.log.span.is_none()
             && start.log.damaged.is_none()
             && start.log.install.is_none()
-            && placement.is_none_or(|known| !known.replicas.contains_key(&replica))
+            && !is_listed
             && !is_empty(&catalogue)
         {
             // This may be a child that has lost its checkpoint, and is newer than this catalogue. Its parent may have left.

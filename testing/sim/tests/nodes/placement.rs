@@ -1,8 +1,11 @@
 //! What operators ask of the placement: drains, rebuilds, and other numbers of replicas.
 
+use tidelog_engine::storage::sim_disk::Operation;
 use tidelog_state::channels::ChannelChange;
 use tidelog_state::cluster::BalanceChange;
+use tidelog_state::machine::Catalogue;
 
+use super::missed_splits::refuse;
 use super::*;
 
 impl Cluster {
@@ -93,5 +96,40 @@ fn the_replicas_of_a_dead_node_are_rebuilt_only_after_the_time_that_was_set() {
         let is_empty = |all: &Cluster| all.node(0).catalogue().replicas_of(NodeId(dead)).count() == 1;
         cluster.wait("it has only its replica of the meta group", is_empty).await;
         assert_eq!(cluster.holders_of(log, 1).len(), 3);
+    });
+}
+
+/// Regression: each start gave it the first checkpoint again and ran it, even beside a child of its group.
+#[test]
+fn a_first_member_that_was_removed_before_it_stored_anything_stays_removed() {
+    Cluster::of_size(1, 5).with_ordered_messages().play(async |cluster| {
+        for number in 0..4 {
+            cluster.start(number).await;
+        }
+        let group = GroupId(1);
+        let (replica, _) = cluster.node(0).catalogue().group(group).unwrap().on(NodeId(4)).unwrap();
+        cluster.order(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true })).await;
+        let retire = Command::Meta(MetaCommand::RetireReplica { group, replica });
+        cluster.done(GroupId::META, retire, |_| true).await;
+        let lacks_it = |known: Arc<Catalogue>| !known.group(group).unwrap().replicas.contains_key(&replica);
+        cluster.wait("the replica has left", |all| lacks_it(all.node(0).catalogue())).await;
+
+        cluster.start(4).await;
+        let is_gone = |all: &Cluster| {
+            all.node(4).status(group).is_none() && all.nodes[4].oldest_checkpoint(group).is_none()
+        };
+        cluster.wait("node 4 removes it", is_gone).await;
+        let deadline = cluster.now() + TIMEOUT;
+        while !cluster.nodes[4].durable_catalogue().is_some_and(lacks_it) {
+            assert!(cluster.now() < deadline, "no checkpoint has the removal");
+            cluster.order(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true })).await;
+            cluster.pause(Duration::from_millis(50)).await;
+        }
+
+        cluster.kill(4);
+        // Otherwise the node could remove a new checkpoint before the test sees it.
+        refuse(&cluster.nodes[4], Operation::Remove, "checkpoints", group);
+        cluster.start(4).await;
+        assert!(is_gone(cluster), "the removed replica is back");
     });
 }
