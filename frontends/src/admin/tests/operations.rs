@@ -134,6 +134,10 @@ async fn users_and_permissions(client: &Client) {
     client.ok("POST", "/v1/permissions/allow", rule(json!(["read", "write"]))).await;
     client.ok("POST", "/v1/permissions/withdraw", rule(json!(["write"]))).await;
     assert_eq!(client.read("/v1/permissions").await["permissions"], json!([rule(json!(["read"]))]));
+    client.ok("POST", "/v1/permissions/deny", rule(json!(["read", "delete"]))).await;
+    client.ok("POST", "/v1/permissions/lift", rule(json!(["read"]))).await;
+    let both = json!({ "permissions": [rule(json!(["read"]))], "denials": [rule(json!(["delete"]))] });
+    assert_eq!(client.read("/v1/permissions").await, both);
     let alice = client.logged_in("alice", "secret").await;
     assert_eq!(alice.read("/v1/session").await["user"], "alice");
     let events = client.read("/v1/events").await;

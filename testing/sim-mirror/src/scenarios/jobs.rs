@@ -122,7 +122,7 @@ fn verify_accepts_a_busy_source_and_finds_each_change_that_a_paused_mirror_has_m
             "topic `others`",
             "987654321",
             "is at 1 at the source",
-            "allows user:reader to read",
+            "has copied `user:reader read channel:orders`",
             "User:reader to write",
         ];
         assert_ends(new.verify().await, JobOutcome::Different, &texts);

@@ -5,7 +5,6 @@ use tidelog_state::channels::ChannelChange;
 use tidelog_state::cluster::BalanceChange;
 use tidelog_state::machine::Catalogue;
 
-use super::missed_splits::refuse;
 use super::*;
 
 impl Cluster {
@@ -108,13 +107,13 @@ fn a_first_member_that_was_removed_before_it_stored_anything_stays_removed() {
         }
         let group = GroupId(1);
         let (replica, _) = cluster.node(0).catalogue().group(group).unwrap().on(NodeId(4)).unwrap();
-        cluster.order(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true })).await;
         let retire = Command::Meta(MetaCommand::RetireReplica { group, replica });
         cluster.done(GroupId::META, retire, |_| true).await;
         let lacks_it = |known: Arc<Catalogue>| !known.group(group).unwrap().replicas.contains_key(&replica);
         cluster.wait("the replica has left", |all| lacks_it(all.node(0).catalogue())).await;
 
         cluster.start(4).await;
+        cluster.order(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true })).await;
         let is_gone = |all: &Cluster| {
             all.node(4).status(group).is_none() && all.nodes[4].oldest_checkpoint(group).is_none()
         };
@@ -127,9 +126,14 @@ fn a_first_member_that_was_removed_before_it_stored_anything_stays_removed() {
         }
 
         cluster.kill(4);
-        // Otherwise the node could remove a new checkpoint before the test sees it.
-        refuse(&cluster.nodes[4], Operation::Remove, "checkpoints", group);
+        // The node would remove a new checkpoint again at once, so only its disk calls show one.
+        cluster.nodes[4].disk.note_calls();
         cluster.start(4).await;
-        assert!(is_gone(cluster), "the removed replica is back");
+        let folder = format!("checkpoints/{group}/");
+        let mut created = cluster.nodes[4].disk.calls();
+        created.retain(|call| {
+            call.operation == Operation::Create && call.path.to_string_lossy().contains(&folder)
+        });
+        assert!(created.is_empty() && is_gone(cluster), "the removed replica came back: {created:?}");
     });
 }
