@@ -102,7 +102,7 @@ def test_a_recovery_that_undoes_a_rotation_says_so(site):
 
 
 def test_rotations_lose_no_record_with_acks_0(site):
-    """Regression: apply refused a batch that was encrypted just before a rotation, and nobody repeated it."""
+    """Apply refuses a batch that was encrypted just before a rotation, and the node repeats it. That race is rare."""
     old, _ = backed_up(site)
     site.create("silent")
     producer, sent = site.kafka.producer({"acks": 0, "batch.num.messages": 1}, is_idempotent=False), []
