@@ -53,7 +53,7 @@ def pytest_addoption(parser):
     group.addoption("--programs", type=path, default=TARGET / "debug", help="the folder with the programs or packages")
     for name, (kind, about) in OPTIONS.items():
         group.addoption(name, type=kind, help=about)
-    group.addoption("--quick", action="store_true", help="kafka-clients, encryption, mirror: only the tests of the gate")
+    group.addoption("--quick", action="store_true", help="kafka-clients, encryption, mirror: only those of the gate")
     group.addoption("--ascending", action="store_true", help="queue-delays: delivery times rise with the offsets")
 
 

@@ -42,8 +42,8 @@ def test_a_session_ends_at_the_next_request_and_never_by_a_timer(cluster):
 
 
 def test_a_client_cannot_prolong_its_session(cluster):
-    """Regression: fetches start one after the other, so a pile of them read new records long after the session. And once
-    anybody had a quota, the time in which a client withheld its header counted as a wait for that."""
+    """Regression: fetches start one after the other, so a pile of them read new records long after the session.
+    And once anybody had a quota, the time in which a client withheld its header counted as a wait for that."""
     start(cluster, KEY)
     cluster.run("quota", "set", "--user", "other", "--produce", 10_000)
     piling, dripping = Sasl(cluster.servers), Sasl(cluster.servers)
