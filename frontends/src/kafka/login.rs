@@ -38,7 +38,7 @@ use tidelog_wire::kafka::{
 use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
 use tidelog_wire::protocol::TokenLogin;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
 use super::apis;
 use super::connection::{Arrival, Broken, End};
@@ -51,6 +51,8 @@ use scram::{Challenge, ClientFirst};
 const REQUESTS_MAX: usize = 16;
 /// A failed login is answered after this time, which slows down those who guess passwords.
 const DENIAL_PAUSE: Duration = Duration::from_millis(200);
+/// Between two attempts to get the newest users.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 /// What a client learns about a failed login.
 const DENIAL: &str = "authentication failed: user or password are wrong";
 /// Passwords that are hashed at the same time.
@@ -92,7 +94,7 @@ pub(super) enum Denied {
 }
 
 /// How far a login is.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Login {
     /// The client has chosen no mechanism.
     Begun,
@@ -133,6 +135,19 @@ impl Login {
         };
         let mechanisms = offered.iter().map(|mechanism| mechanism.name().to_owned()).collect();
         (SaslHandshakeResponse { error_code, mechanisms }, login)
+    }
+
+    /// The same step with the present keys of its user. `None` if the client has got a challenge that does not fit them.
+    fn refreshed(mut self, users: &Users<'_>) -> Option<Self> {
+        if let Self::Challenged { user, is_known, challenge } = &mut self {
+            let found = users.find(user, challenge.keys.hash);
+            if (&found.keys.salt, found.keys.iterations) != (&challenge.keys.salt, challenge.keys.iterations)
+            {
+                return None;
+            }
+            (*is_known, challenge.keys) = (found.is_known, found.keys);
+        }
+        Some(self)
     }
 
     /// Processes a message of the chosen mechanism. `random` must be different in each login.
@@ -214,7 +229,14 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 return judged.map(LoggedIn::Token).map_err(End::Denied);
             }
             Request::SaslAuthenticate(request) => {
-                let next = login.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
+                let mut next =
+                    login.clone().next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
+                // Clients give up after a denial, and kafkajs also if the connection closes here.
+                if next.is_err() && !knows_all_users {
+                    wait_for_users(arrival).await?;
+                    let again = login.refreshed(&users).ok_or(Broken::UnknownUsers)?;
+                    next = again.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
+                }
                 // The node may know removed users and old passwords.
                 if shared.broker.is_cut_off() {
                     return Err(Broken::CutOff.into());
@@ -228,8 +250,6 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                         send(out, &header, &accepted(message)).await?;
                         return Ok(LoggedIn::Password(user));
                     }
-                    // Clients give up after a denial. They retry after a closed connection.
-                    Err(_) if !knows_all_users => return Err(Broken::UnknownUsers.into()),
                     Err(denied) => {
                         send(out, &header, &refused(&denied).await).await?;
                         return Err(End::Denied(denied));
@@ -240,6 +260,16 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
     }
     Err(Broken::LongLogin.into())
+}
+
+/// Waits until the node knows the newest users. The client keeps its place no longer than a silent one could.
+async fn wait_for_users(arrival: &Arrival) -> Result<(), Broken> {
+    let caught_up = Box::pin(async {
+        while !arrival.shared.broker.catch_up_catalogue().await {
+            sleep(CATCH_UP_PAUSE).await;
+        }
+    });
+    timeout_at(arrival.login_until, caught_up).await.map_err(|_| Broken::UnknownUsers)
 }
 
 async fn receive<R: AsyncRead + Unpin>(

@@ -27,8 +27,8 @@ from system.harness.load import Ledger, Load, NativeLoad
 from system.harness.processes import ROOT, attempt, poll, run, until
 
 STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
-# The apply versions that introduced transactions, work queues and encryption.
-TRANSACTIONS_VERSION = QUEUES_VERSION = KEYS_VERSION = 2
+# The apply versions that introduced transactions, work queues, encryption and denials.
+TRANSACTIONS_VERSION = QUEUES_VERSION = KEYS_VERSION = DENIALS_VERSION = 2
 PARTITIONS = {"kafka": 24, "native": 1, "ledger": 3}
 
 
@@ -247,3 +247,33 @@ def test_upgrade(cluster, builds):
     native.sent.append(SECRET)
     verify(cluster, load, member, native, ledger)
     assert not any(SECRET.encode() in content for content in contents(cluster.dir).values() if content)
+
+
+def test_denials_wait_for_the_last_node_and_a_restore_without_them_allows_nothing(cluster, new_cluster, builds):
+    cluster.programs = builds["old"]
+    cluster.start("--groups", 1, settings={"raft.tick_ms": 150})
+    if cluster.report("cluster", "status")["nodes"][0]["apply_version"] >= DENIALS_VERSION:
+        pytest.skip("the older build has denials")
+    (archive := cluster.folder / "archive").mkdir()
+    with new_cluster() as lost:
+        lost.start_alone(kafka_listen="127.0.0.1:0", archive_url=archive.as_uri())
+        lost.add_user("ann", "sesame", "channel:*")
+        lost.run("acl", "add", "user:ann", "read", "channel:wages", "--deny")
+        lost.run("backup", "--name", "nightly")
+        rules = lost.json("acl", "list")
+    cluster.programs, upgraded = builds["new"], ["--tidelogd", builds["new"] / "tidelogd"]
+    for node in [0, 1]:
+        cluster.restart(node, *upgraded)
+    wait_until_healthy(cluster)
+    for principal, *options in [["user:bob", "--deny"], ["user:bob", "--from", "10.0.0.0/8"], ["role:ops"]]:
+        cluster.refuses("upgrade all nodes", "acl", "add", principal, "read", "channel:*", *options)
+
+    # With this option, an older cluster would take the user and the allowance.
+    restore = ["restore", "--from", archive.as_uri(), "--backup", "nightly", "--undo-removals"]
+    done = cluster.attempt(*restore)
+    assert done.returncode == 1 and "until every denial is restored" in done.stdout + done.stderr, done
+    assert cluster.json("acl", "list") == {"acls": [], "denials": []} and "ann" not in cluster.run("user", "list")
+
+    cluster.restart(2, *upgraded)
+    until("the restore", lambda: cluster.succeeds(*restore))
+    assert cluster.json("acl", "list") == rules and "ann" in cluster.run("user", "list")

@@ -9,7 +9,7 @@
 //! Both sides mix random bytes into the messages, so a recorded login cannot be repeated. The
 //! signature proves to the client that the node knows the user, too.
 //!
-//! Each step is a type, so steps cannot be left out or repeated. There is no channel binding, because
+//! Each step is a type, so steps cannot be left out. There is no channel binding, because
 //! no Kafka client uses it.
 //!
 //! Not here: the keys of a user (`tidelog_tls::scram`), and unknown users (`access/authentication.rs` of the broker).
@@ -31,7 +31,7 @@ pub(super) struct ClientFirst {
 }
 
 /// The node's first message has been sent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Challenge {
     pub(super) keys: ScramKeys,
     /// All messages so far, as both sides sign them.

@@ -148,3 +148,22 @@ async fn a_password_in_plain_text_works_with_the_keys_of_either_mechanism() {
         assert!(matches!(next, Ok(Next::LoggedIn { .. })), "{stored:?}: {next:?}");
     }
 }
+
+/// Regression: a node that lacked a new user closed the connection after the proof, which ends a consumer of kafkajs.
+#[tokio::test]
+async fn a_proof_counts_for_a_user_who_arrives_after_the_challenge_with_the_same_salt() {
+    for (cluster, password, expected) in
+        [(CLUSTER, "sesame", Some(true)), (CLUSTER, "wrong", Some(false)), (ClusterId(8), "sesame", None)]
+    {
+        let nobody = Users { keys: Box::new(|_: &str, _| None), cluster: Box::new(move || cluster) };
+        let begun = Login::Chosen(Mechanism::Scram(ScramHash::Sha256));
+        let next = begun.next(&nobody, &hashing(), 9, b"n,,n=alice,r=client").await.unwrap();
+        let Next::Answer { login, message } = next else { panic!("{next:?}") };
+        let last = last_message(ScramHash::Sha256, password, "n=alice,r=client", &message, "");
+        let is_accepted = match login.refreshed(&users()) {
+            Some(login) => Some(login.next(&users(), &hashing(), 9, last.as_bytes()).await.is_ok()),
+            None => None,
+        };
+        assert_eq!(is_accepted, expected, "{cluster} {password}");
+    }
+}
