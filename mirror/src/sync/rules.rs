@@ -14,6 +14,7 @@
 //! Not here: which rules belong to a mirror (`tidelog_state::mirrors`).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tidelog_state::access::{AccessChange, Acls};
 use tidelog_state::cluster::events::quoted;
@@ -52,6 +53,8 @@ pub(crate) struct Scope {
     pub(crate) groups: BTreeSet<String>,
     /// The rules that the mirror has copied.
     pub(crate) copied: Acls,
+    /// The rules of this cluster. They lack the copied ones that an operator has withdrawn.
+    pub(crate) in_effect: Arc<Acls>,
     /// Whether the source knows prefixes of users, roles, and ranges of addresses.
     pub(crate) is_tidelog: bool,
 }
@@ -59,8 +62,8 @@ pub(crate) struct Scope {
 impl Scope {
     pub(crate) fn of(catalogue: &Catalogue, name: &str, spec: &MirrorSpec, cluster_id: &str) -> Self {
         let copied = catalogue.mirror(name).map(|mirror| Acls::clone(&mirror.rules)).unwrap_or_default();
-        let mut scope =
-            Self { spec: spec.clone(), copied, is_tidelog: is_tidelog(cluster_id), ..Self::default() };
+        let (in_effect, is_tidelog) = (Arc::clone(catalogue.acls()), is_tidelog(cluster_id));
+        let mut scope = Self { spec: spec.clone(), copied, in_effect, is_tidelog, ..Self::default() };
         for channel in catalogue.channels().filter(|channel| channel.is_live()) {
             let names = match catalogue.link(channel.generation).filter(|link| link.mirror == name) {
                 Some(link) if link.promotion.is_some() => &mut scope.promoted,
@@ -108,11 +111,31 @@ impl Scope {
             && covered(&self.followed, &resource.name).next().is_none()
     }
 
+    /// The copied rules that no longer follow the source. A prefix ends when it covers another channel, and leaves a rule
+    /// for each of its promoted ones.
+    fn of_promoted(&self) -> Acls {
+        let mut rules = Acls::new();
+        for (key, copied) in &self.copied {
+            let (kind, name) = (key.resource.kind, &key.resource.name);
+            if self.is_promoted(&key.resource) {
+                rules.entry(key.clone()).or_default().extend(copied);
+            } else if kind == ResourceKind::Channel
+                && covered(&self.others, name).next().is_some()
+                && let Some(left) = self.in_effect.get(key).filter(|left| !left.is_disjoint(copied))
+            {
+                for name in covered(&self.promoted, name) {
+                    let resource = Resource { kind, name: name.to_owned() };
+                    rules.entry(RuleKey { resource, ..key.clone() }).or_default().extend(left & copied);
+                }
+            }
+        }
+        rules
+    }
+
     pub(crate) fn translate(&self, acls: &[DescribeAclsResource]) -> Translated {
         let (allowances, denials): (Vec<_>, Vec<_>) =
             bindings_in(acls).partition(|acl| acl.permission_type == ALLOW);
-        let mut all = Translated { rules: self.copied.clone(), inexact: Vec::new() };
-        all.rules.retain(|key, _| self.is_promoted(&key.resource));
+        let mut all = Translated { rules: self.of_promoted(), inexact: Vec::new() };
         for acl in &allowances {
             let Ok(resource) = bindings::resource(acl) else {
                 all.inexact.push(left_out(acl, "no rule can name its resource"));
@@ -142,7 +165,8 @@ impl Scope {
         all
     }
 
-    /// Adds a rule. Its operations reach promoted channels only if the mirror has copied them before.
+    /// Adds a rule. Its operations reach promoted channels only if the mirror has copied them before. What an operator
+    /// has withdrawn counts only for the very same rule, which the mirror does not grant again.
     fn add(&self, rules: &mut Acls, rule: Acl) {
         let (key, Acl { resource, mut operations, .. }) = (rule.key(), rule);
         let mut insert = |name: &str, operations: Operations| {
@@ -157,7 +181,11 @@ impl Scope {
                 (&old.principal, old.effect, old.from) == (&key.principal, key.effect, key.from)
                     && old.resource.covers(resource.kind, &resource.name)
             });
-            let earlier: Operations = earlier.flat_map(|(_, operations)| operations).copied().collect();
+            let earlier = earlier.flat_map(|(old, copied)| {
+                let counted = if *old == key { Some(copied) } else { self.in_effect.get(old) };
+                counted.map(|counted| counted & copied).unwrap_or_default()
+            });
+            let earlier: Operations = earlier.collect();
             covered(&self.followed, &resource.name).for_each(|name| insert(name, &operations - &earlier));
             operations = &operations & &earlier;
         }
