@@ -275,10 +275,10 @@ pub enum BrokerError {
     )]
     ReadFailed { log: LogId, reason: String },
     #[error(
-        "E2601 log {log}: a batch is encrypted with key {key}, which this node does not have; nothing was read, and nothing is \
-         damaged: see `tidelog keys status`, and give the node the master key or the key file"
+        "E2601 log {log}: the batch at offset {offset} is encrypted with key {key}, which this node does not have; nothing was \
+         read: give the node the master key or the key file; if no copy is left, see `tidelog explain E2601`"
     )]
-    UnknownKey { log: LogId, key: KeyId },
+    UnknownKey { log: LogId, offset: Offset, key: KeyId },
     #[error(
         "E2602 log {log}: the batch at offset {offset} has a correct checksum, but key {key} does not authenticate it; nothing \
          was read or changed: compare the replicas with `tidelog cluster compare`, and find out who can write to their files"
@@ -444,7 +444,9 @@ impl BrokerError {
                 let said = format!("{}: {said}", path.display());
                 Self::UnreadableRange { log, start: range.start, end: range.end, said }
             }
-            ReadError::Key { source: KeyError::UnknownKey { key }, .. } => Self::UnknownKey { log, key },
+            ReadError::Key { source: KeyError::UnknownKey { key }, offset, .. } => {
+                Self::UnknownKey { log, offset, key }
+            }
             ReadError::Key { source: KeyError::Forged { key }, offset, .. } => {
                 Self::WrongTag { log, offset, key }
             }

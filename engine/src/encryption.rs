@@ -43,8 +43,8 @@ pub use zeroize::Zeroizing;
 pub enum KeyError {
     /// No given master key opens a key.
     #[error(
-        "E1901 encryption: a master key is missing. Needed: {}. Given: {}. Nothing is damaged: add the \
-         master key and try again",
+        "E1901 encryption: a master key is missing. Needed: {}. Given: {}. Keep all files, add the master key \
+         and try again. If a rotation has replaced that key, the newer key files may be lost",
         listed(.needed),
         listed(.given)
     )]

@@ -32,7 +32,7 @@ pub(crate) mod sessions;
 pub(crate) mod shared;
 pub(crate) mod writing;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, RaftIndex, TimestampMs};
 
 pub use crate::invariants::{BrokenLog, LogInvariant};
@@ -77,10 +77,18 @@ pub struct Appended {
 
 /// Result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadBatches {
+pub struct ReadBatches<B = Bytes> {
     /// Whole batches as stored on disk, in order. The first one contains the requested offset, but
     /// may begin before it. Empty at the end of the visible part.
-    pub batches: Vec<Bytes>,
+    pub batches: Vec<B>,
     /// The offset from which to continue.
     pub next: Offset,
+}
+
+impl ReadBatches<BytesMut> {
+    /// The same batches, immutable and cheap to clone.
+    #[must_use]
+    pub fn freeze(self) -> ReadBatches {
+        ReadBatches { batches: self.batches.into_iter().map(BytesMut::freeze).collect(), next: self.next }
+    }
 }

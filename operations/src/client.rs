@@ -247,6 +247,10 @@ impl AdminClient {
         ask!(self, Target::Any, Request::Archive, Answer::Archive(info) => info)
     }
 
+    pub(crate) async fn has_archive(&self, node: NodeId) -> Result<bool> {
+        ask!(self, Target::Node(node), Request::Archive, Answer::Archive(info) => info.url.is_some())
+    }
+
     /// If the step completes the backup, the cluster deletes it after the time `keep`.
     pub(crate) async fn back_up(&self, step: BackupStep, keep: Option<Duration>) -> Result<BackupProgress> {
         let request = match keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)) {

@@ -5,6 +5,7 @@
 //!
 //! So the procedure has no state, and a repetition continues after any failure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_wire::keys::MasterKeyId;
@@ -50,6 +51,20 @@ pub async fn rotate(client: &AdminClient, to: MasterKeyId, progress: &dyn Progre
 /// The meta group has no majority. A node or an archive that does not answer is in [`KeyStatus::unknown`].
 pub async fn status(client: &AdminClient) -> Result<KeyStatus> {
     read(client, true).await
+}
+
+/// Whether a member that has answered for `status` has an archive. Otherwise the cluster may still have had one earlier.
+///
+/// # Errors
+/// A member does not answer.
+pub async fn sees_archive(client: &AdminClient, status: &KeyStatus) -> Result<bool> {
+    let members: BTreeSet<_> = status.keys.iter().flat_map(|key| &key.nodes).copied().collect();
+    for node in members {
+        if client.has_archive(node).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Retires a master key. On return, no live channel and no member needs it. The result does not cover the archive.

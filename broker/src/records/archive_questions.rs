@@ -2,9 +2,10 @@
 
 use std::pin::pin;
 
+use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead, ObjectError};
-use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_wire::batch::is_encrypted;
 use tidelog_wire::ids::{LogId, Offset};
 
@@ -49,8 +50,13 @@ impl Records<'_> {
             return Ok(read);
         }
         let keys = self.context.attached()?.keyring().keys(log.generation);
-        self.read_log(log, move || decrypt(log, || keys, &mut read.batches, &mut read.next).map(|()| read))
-            .await
+        let decrypting = move || {
+            let batches = read.batches.into_iter().map(BytesMut::from).collect();
+            let plain = decrypt(log, || keys, ReadBatches { batches, next: read.next })?;
+            (read.batches, read.next) = (plain.batches, plain.next);
+            Ok(read)
+        };
+        self.read_log(log, decrypting).await
     }
 
     /// Asks the archive for records before those of `reader`, on a thread that may block. A silent store may keep all turns.

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tidelog_engine::encryption::{ChannelKeys, KeyError};
-use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_node::keys::KeysError;
 use tidelog_wire::batch::is_encrypted;
 use tidelog_wire::ids::{LogId, Offset};
@@ -31,37 +31,29 @@ const REPORTED_FOR: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct WrongTags(Mutex<BTreeMap<LogId, (Offset, KeyError, Deadline)>>);
 
-/// Decrypts consecutive `batches` of `log`, which end at `next`. Shortens both to the batches before a failure.
-///
-/// Fails only at the first batch.
+/// Decrypts a read of `log` in place. The result ends before a failure, so only the first batch can fail the read.
 pub(super) fn decrypt(
     log: LogId,
     keys: impl FnOnce() -> ChannelKeys,
-    batches: &mut Vec<Bytes>,
-    next: &mut Offset,
-) -> Result<(), ReadError> {
-    if !batches.iter().any(|batch| is_encrypted(batch)) {
-        return Ok(());
+    read: ReadBatches<BytesMut>,
+) -> Result<ReadBatches, ReadError> {
+    if !read.batches.iter().any(|batch| is_encrypted(batch)) {
+        return Ok(read.freeze());
     }
-    let (keys, count) = (keys(), batches.len());
-    for stored in std::mem::replace(batches, Vec::with_capacity(count)) {
+    let (keys, mut batches) = (keys(), Vec::with_capacity(read.batches.len()));
+    for stored in read.batches {
         let (offset, _) = range_of(&stored).unwrap_or_default();
-        // A plain batch would keep the ciphertext of the whole read in memory.
-        let plain = if is_encrypted(&stored) {
-            keys.decrypt_bytes(stored)
-        } else {
-            Ok(Bytes::copy_from_slice(&stored))
-        };
-        match plain {
+        match keys.decrypt_in_place(stored) {
             Ok(plain) => batches.push(plain),
             Err(source) if batches.is_empty() => return Err(ReadError::Key { log, offset, source }),
+            // A few batches would keep the whole read in memory.
             Err(_) => {
-                *next = offset;
-                break;
+                let batches = batches.iter().map(|plain| Bytes::copy_from_slice(plain)).collect();
+                return Ok(ReadBatches { batches, next: offset });
             }
         }
     }
-    Ok(())
+    Ok(ReadBatches { batches, next: read.next })
 }
 
 impl Records<'_> {
@@ -84,7 +76,7 @@ impl Records<'_> {
             if self.shared.wrong_tags.0.lock().insert(log, noted).is_none() {
                 tracing::error!("{error}");
             }
-        } else if let BrokerError::UnknownKey { log, key } = *error {
+        } else if let BrokerError::UnknownKey { log, key, .. } = *error {
             let within =
                 deadline.get_or_insert_with(|| effects.after(CURRENT_MAX)).0.saturating_sub(effects.now());
             let is_unknown = !within.is_zero()

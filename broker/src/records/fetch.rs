@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
@@ -47,7 +47,7 @@ use crate::place;
 
 /// The largest batch with Kafka's defaults. It is also the most that a fetch holds while it waits.
 pub(crate) const USUAL_BATCH_BYTES: usize = (1 << 20) + (4 << 10);
-/// Most reads at a time whose reservation may be too small: for their first batch, or for ciphertext beside the records.
+/// Most reads at a time whose reservation may be too small for their first batch.
 pub(super) const UNRESERVED_READS_MAX: usize = 8;
 /// Time in which the cache of the archive answers.
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
@@ -451,7 +451,7 @@ impl Records<'_> {
 
     /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the newest batches of a
     /// few logs from the page cache, and one task reads all the rest. That task takes a turn unless a whole batch
-    /// `is_reserved`, and the cluster does not encrypt.
+    /// `is_reserved`.
     async fn read_local(self, mut gathering: Gathering, is_reserved: bool) -> Gathering {
         let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
         let node = match self.context.attached() {
@@ -463,7 +463,7 @@ impl Records<'_> {
         {
             return gathering;
         }
-        let turn = if is_reserved && !self.encrypts() {
+        let turn = if is_reserved {
             None
         } else {
             let turn = self.context.turn(&self.shared.unreserved_reads, self.context.deadline()).await;
@@ -473,7 +473,7 @@ impl Records<'_> {
         let node = node.clone();
         let reading = async move {
             let _turn = turn;
-            gathering.read(&node, |log, from, bytes| Some(log.read(from, bytes)));
+            gathering.read(&node, |log, from, bytes| Some(log.read_mut(from, bytes)));
             gathering
         };
         self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
@@ -579,7 +579,7 @@ impl Gathering {
     fn read(
         &mut self,
         node: &NodeHandle,
-        read: impl Fn(&LogReader, Offset, usize) -> Option<Result<ReadBatches, ReadError>>,
+        read: impl Fn(&LogReader, Offset, usize) -> Option<Result<ReadBatches<BytesMut>, ReadError>>,
     ) -> bool {
         for slot in &mut self.parts {
             let Ok(part) = slot else { continue };
@@ -591,9 +591,7 @@ impl Gathering {
             let was_behind = part.is_behind();
             let Some(read) = read(&part.visible, part.next, left) else { return false };
             let keys = || node.keyring().keys(part.log.generation);
-            let read = read.and_then(|mut read| {
-                decrypt(part.log, keys, &mut read.batches, &mut read.next).map(|()| read)
-            });
+            let read = read.and_then(|read| decrypt(part.log, keys, read));
             match part.accept(read, was_behind, left, self.bytes == 0) {
                 Ok((read, fits)) => {
                     self.bytes += read;

@@ -3,12 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tidelog_wire::batch::{self, AnyBatch, CHAIN_FROM, StoredBatch};
 use tidelog_wire::keys::{KEY_BYTES, KeyId, Salt};
 use zeroize::Zeroizing;
 
-use super::secret::{Purpose, Secret};
+use super::secret::{Hasher, Purpose, Secret};
 use super::{Cipher, Entropy, KeyError};
 use crate::seeded;
 
@@ -21,11 +21,15 @@ struct Opened {
     number: u32,
     bytes: Zeroizing<[u8; KEY_BYTES]>,
     secret: Secret,
+    /// Deriving it would cost twice as much as each checksum.
+    checksums: Hasher,
 }
 
 impl ChannelKey {
     pub(super) fn new(id: KeyId, number: u32, bytes: &[u8; KEY_BYTES]) -> Self {
-        Self(Arc::new(Opened { id, number, bytes: Zeroizing::new(*bytes), secret: Secret::new(bytes) }))
+        let secret = Secret::new(bytes);
+        let checksums = secret.hasher(Purpose::Checksum);
+        Self(Arc::new(Opened { id, number, bytes: Zeroizing::new(*bytes), secret, checksums }))
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -68,7 +72,7 @@ impl ChannelKey {
     #[must_use]
     pub fn encrypt_computed(&self, batch: &AnyBatch) -> StoredBatch {
         let covered = batch.bytes().get(CHAIN_FROM..).unwrap_or_default();
-        self.encrypt(batch, self.0.secret.hash(Purpose::BatchSalt, &[covered]))
+        self.encrypt(batch, self.0.secret.hasher(Purpose::BatchSalt).hash(&[covered]))
     }
 
     /// Encrypts a small secret for [`ChannelKeys::unseal`], which needs the same `context`. Equal inputs give equal
@@ -136,8 +140,16 @@ impl ChannelKeys {
     /// # Errors
     /// As [`ChannelKeys::decrypt`].
     pub fn decrypt_bytes(&self, bytes: Bytes) -> Result<Bytes, KeyError> {
+        if batch::is_encrypted(&bytes) { self.decrypt_in_place(bytes.into()) } else { Ok(bytes) }
+    }
+
+    /// As [`ChannelKeys::decrypt_bytes`], but never copies.
+    ///
+    /// # Errors
+    /// As [`ChannelKeys::decrypt`].
+    pub fn decrypt_in_place(&self, bytes: BytesMut) -> Result<Bytes, KeyError> {
         if !batch::is_encrypted(&bytes) {
-            return Ok(bytes);
+            return Ok(bytes.freeze());
         }
         let key = batch::key_id(&bytes).ok_or(CUT_SHORT)?;
         batch::decrypt_with(bytes, self.get(key)?.opener()).ok_or(KeyError::Forged { key })
@@ -147,9 +159,7 @@ impl ChannelKeys {
     /// rotation does not change it. `None` without keys.
     #[must_use]
     pub fn checksum(&self, plain_hash: u64) -> Option<u32> {
-        Some(u32::from_be_bytes(
-            self.0.first()?.0.secret.hash(Purpose::Checksum, &[&plain_hash.to_be_bytes()]),
-        ))
+        Some(u32::from_be_bytes(self.0.first()?.0.checksums.hash(&[&plain_hash.to_be_bytes()])))
     }
 
     /// The reverse of [`ChannelKey::seal`].

@@ -45,7 +45,7 @@ impl MasterKeys {
 
     fn add(&mut self, key: &[u8; KEY_BYTES]) {
         let secret = Secret::new(key);
-        let id = MasterKeyId(u64::from_be_bytes(secret.hash(Purpose::Id, &[])));
+        let id = MasterKeyId(u64::from_be_bytes(secret.hasher(Purpose::Id).hash(&[])));
         if !self.contains(id) {
             self.0.push((id, secret));
         }

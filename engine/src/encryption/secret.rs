@@ -57,6 +57,20 @@ impl Purpose {
     }
 }
 
+/// The key of HMAC for one purpose.
+pub(super) struct Hasher(hmac::Key);
+
+impl Hasher {
+    /// The first bytes of the HMAC of `parts`.
+    pub(super) fn hash<const N: usize>(&self, parts: &[&[u8]]) -> [u8; N] {
+        let mut context = hmac::Context::with_key(&self.0);
+        for part in parts {
+            context.update(part);
+        }
+        first_bytes(context.sign().as_ref())
+    }
+}
+
 /// A key after the first step of HKDF.
 #[derive(Clone)]
 pub(super) struct Secret(hkdf::Prk);
@@ -66,14 +80,8 @@ impl Secret {
         Self(hkdf::Salt::new(hkdf::HKDF_SHA256, b"tidelog encryption 1").extract(key))
     }
 
-    /// The first bytes of the HMAC of `parts`.
-    pub(super) fn hash<const N: usize>(&self, purpose: Purpose, parts: &[&[u8]]) -> [u8; N] {
-        let key = hmac::Key::from(within_limits(self.0.expand(&[purpose.label()], hmac::HMAC_SHA256)));
-        let mut context = hmac::Context::with_key(&key);
-        for part in parts {
-            context.update(part);
-        }
-        first_bytes(context.sign().as_ref())
+    pub(super) fn hasher(&self, purpose: Purpose) -> Hasher {
+        Hasher(within_limits(self.0.expand(&[purpose.label()], hmac::HMAC_SHA256)).into())
     }
 
     /// The key of one plaintext. So its nonce can be a constant.
@@ -105,7 +113,8 @@ impl Secret {
 
     /// Salt, ciphertext and tag of a small secret. Equal inputs give equal bytes.
     pub(super) fn seal(&self, context: &[u8], secret: &[u8]) -> Vec<u8> {
-        let salt: Salt = self.hash(Purpose::SealSalt, &[&wide(context.len()).to_be_bytes(), context, secret]);
+        let salt: Salt =
+            self.hasher(Purpose::SealSalt).hash(&[&wide(context.len()).to_be_bytes(), context, secret]);
         let mut text = secret.to_vec();
         let tag = self.encrypt(Purpose::Seal, &salt, context, &mut text);
         [salt.as_slice(), &text, &tag].concat()

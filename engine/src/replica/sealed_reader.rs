@@ -127,7 +127,7 @@ impl SealedReader {
         Ok(match taken.next {
             Some(next) => {
                 let next = FramePlace { offset: next, position: taken.position };
-                Ok(SealedBatches { batches: taken.batches, next })
+                Ok(SealedBatches { batches: taken.batches.into_iter().map(Bytes::from).collect(), next })
             }
             None => Err(SealedFault::Frame { position }),
         })

@@ -8,9 +8,9 @@
 use std::io;
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes, BytesMut};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::lengths::narrow;
 
 use super::LogTag;
 use super::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
@@ -36,7 +36,7 @@ pub(crate) struct Span {
 
 /// Verified batches, without those that compaction has emptied.
 pub(crate) struct Taken {
-    pub(crate) batches: Vec<Bytes>,
+    pub(crate) batches: Vec<BytesMut>,
     /// Offset after the last batch or gap.
     pub(crate) next: Option<Offset>,
     /// Position of the first frame that was not taken.
@@ -60,12 +60,12 @@ pub(crate) fn read_batches(
     let left = narrow(positions.end.get().saturating_sub(positions.start.get()));
     let mut wanted = span.max_bytes.max(READ_BYTES_MIN).max(first_len);
     loop {
-        let bytes = Bytes::from(file.read(positions.start, left.min(wanted))?);
-        let mut taken = take_batches(&bytes, positions.start, tag, span);
+        let len = left.min(wanted);
+        let mut taken = take_batches(file.read(positions.start, len)?, positions.start, tag, span);
         match taken.longer {
             Some(longer) if taken.batches.is_empty() && longer > wanted => wanted = longer,
             Some(_) | None => {
-                copy_if_sparse(&mut taken.batches, bytes.len());
+                copy_if_sparse(&mut taken.batches, len);
                 return Ok(taken);
             }
         }
@@ -74,40 +74,40 @@ pub(crate) fn read_batches(
 
 /// Replaces slices of a read of `read_bytes` by copies, if they have less than half of it. That happens if a large batch
 /// that does not fit follows small ones.
-fn copy_if_sparse(batches: &mut [Bytes], read_bytes: usize) {
-    if read_bytes > READ_BYTES_MIN && batches.iter().map(Bytes::len).sum::<usize>() < read_bytes / 2 {
+fn copy_if_sparse(batches: &mut [BytesMut], read_bytes: usize) {
+    if read_bytes > READ_BYTES_MIN && batches.iter().map(BytesMut::len).sum::<usize>() < read_bytes / 2 {
         for batch in batches {
-            *batch = Bytes::copy_from_slice(batch);
+            *batch = BytesMut::from(&**batch);
         }
     }
 }
 
 /// Takes verified batches from `bytes`, which were read at `position`, until the limit, the budget
 /// or the bytes end.
-pub(crate) fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span: Span) -> Taken {
+pub(crate) fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> Taken {
     let Span { from, limit, max_bytes } = span;
     let mut taken = Taken { batches: Vec::new(), next: None, position, faulty: false, longer: None };
-    let mut at = 0;
+    let mut rest = BytesMut::from(Bytes::from(bytes));
     let mut sum = 0_usize;
-    while let Some(frame) = bytes.get(at..).filter(|frame| frame.len() >= FRAME_HEADER_BYTES) {
-        let frame_position = Position(position.get().saturating_add(wide(at)));
-        let Ok(header) = FrameHeader::decode(frame) else { break };
+    while rest.len() >= FRAME_HEADER_BYTES {
+        let Ok(header) = FrameHeader::decode(&rest) else { break };
         let len = u64::from(header.frame_len);
         if header.check_length().is_err() || len > FRAME_BYTES_MAX {
             taken.faulty = true;
             break;
         }
-        let Some(frame) = frame.get(..narrow(len)) else {
+        let Some(frame) = rest.get(..narrow(len)) else {
             taken.longer = Some(narrow(len));
             break;
         };
         let batch_bytes = frame.get(FRAME_HEADER_BYTES..).unwrap_or_default();
         let prefix = batch_bytes.get(..PREFIX_BYTES).unwrap_or_default();
-        if header.verify(frame_position, prefix, tag).is_err() {
+        if header.verify(taken.position, prefix, tag).is_err() {
             taken.faulty = true;
             break;
         }
         let expected = taken.next.unwrap_or(from);
+        let mut has_records = false;
         if let Some(gap) = header.gap() {
             taken.faulty = gap.start != expected;
             if taken.faulty || gap.end > limit {
@@ -126,19 +126,20 @@ pub(crate) fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span:
             if batch.end() > limit || (!taken.batches.is_empty() && sum > max_bytes) {
                 break;
             }
-            // Some clients repeat a fetch for ever that returns a batch without records.
-            if batch.record_count > 0 {
-                let begins = at + FRAME_HEADER_BYTES;
-                if taken.batches.is_empty() {
-                    // Estimates the number of batches from the length of this one.
-                    taken.batches.reserve((bytes.len() / narrow(len)).min(BATCHES_FORESEEN));
-                }
-                taken.batches.push(bytes.slice(begins..at + narrow(len)));
-            }
+            has_records = batch.record_count > 0;
             taken.next = Some(batch.end());
         }
-        at += narrow(len);
-        taken.position = Position(position.get().saturating_add(wide(at)));
+        let mut frame = rest.split_to(narrow(len));
+        // Some clients repeat a fetch for ever that returns a batch without records.
+        if has_records {
+            if taken.batches.is_empty() {
+                // Estimates the number of batches from the length of this one.
+                taken.batches.reserve((1 + rest.len() / frame.len()).min(BATCHES_FORESEEN));
+            }
+            frame.advance(FRAME_HEADER_BYTES);
+            taken.batches.push(frame);
+        }
+        taken.position = Position(taken.position.get().saturating_add(len));
     }
     taken
 }
@@ -151,10 +152,10 @@ mod tests {
     #[test]
     fn a_small_part_of_a_read_does_not_keep_the_rest() {
         for (batch_bytes, is_freed) in [(100, true), (600 << 10, false)] {
-            let read = Bytes::from(vec![7_u8; 1 << 20]);
-            let mut batches = [read.slice(..batch_bytes)];
-            copy_if_sparse(&mut batches, read.len());
-            assert_eq!((read.is_unique(), batches[0].len()), (is_freed, batch_bytes));
+            let mut read = BytesMut::zeroed(1 << 20);
+            let mut batches = [read.split_to(batch_bytes)];
+            copy_if_sparse(&mut batches, 1 << 20);
+            assert_eq!((read.freeze().is_unique(), batches[0].len()), (is_freed, batch_bytes));
         }
     }
 }

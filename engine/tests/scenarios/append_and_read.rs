@@ -52,7 +52,8 @@ fn a_cached_read_gives_what_an_ordinary_one_gives() {
         );
         let max_bytes = if round % 2 == 0 { 1 } else { 1 << 20 };
         while next < reader.end() {
-            let (cached, read) = (reader.read_cached(next, max_bytes), reader.read(next, max_bytes).unwrap());
+            let (cached, read) =
+                (reader.read_cached(next, max_bytes), reader.read_mut(next, max_bytes).unwrap());
             missed += usize::from(cached.is_none());
             assert!(cached.is_none_or(|cached| (&cached.batches, cached.next) == (&read.batches, read.next)));
             next = read.next;

@@ -72,6 +72,56 @@ def test_a_node_without_an_archive_refers_to_one_that_has_it(site):
     assert any(site.store.glob(f"*/keys/1/*-{new}.key"))
 
 
+def test_a_retirement_says_that_it_has_seen_no_archive(site):
+    """Regression: without `archive.url` on any member, it said that no backup needed the key."""
+    old, new = backed_up(site)
+    config = site.node(0) / "config.toml"
+    with_archive = config.read_text()
+    site.down()
+    config.write_text(re.sub(r"(?m)^url = .*\n", "", with_archive))
+    site.up()
+    site.run("keys", "rotate", "--to", new)
+    blind = site.attempt("keys", "retire", old)
+    site.down()
+    config.write_text(with_archive)
+    site.up()
+    repeated = site.json("keys", "retire", old)
+    assert site.key(new)["backups"] == ["first"] and not site.key(old)["backups"]
+    assert "backups with such channels: unknown" in blind.stdout and "`archive.url`" in blind.stderr
+    assert repeated["archive_checked"]
+
+
+def test_a_restore_that_asks_for_a_retired_key_mentions_lost_key_files(site):
+    """Regression: it said that nothing was damaged."""
+    old, new = backed_up(site)
+    site.down()
+    saved = shutil.copytree(site.store, site.folder / "saved")
+    site.up()
+    site.run("keys", "rotate", "--to", new)
+    site.run("keys", "retire", old)
+    site.give([0], new)
+    [cluster] = (saved / "clusters").iterdir()
+    source = ["--from", saved.as_uri(), "--cluster", cluster.name, "--backup", "first"]
+    error = site.refuses("E1901", "restore", *source, "--channel", "orders", "--as", "copy")
+    assert "key files may be lost" in error and "Nothing is damaged" not in error
+
+
+def test_an_import_that_has_failed_for_a_key_file_continues_in_its_channel(site):
+    backed_up(site)
+    site.down()
+    saved = shutil.copytree(site.data(0), site.folder / "saved")
+    site.up()
+    shutil.rmtree(saved / "checkpoints/0")
+    remove(saved.glob("logs/1/*.key"))
+    command = ["import", "copy", "--data-dir", saved, "--generation", 1]
+    site.refuses("E1902", *command)
+    assert site.values("copy") == []
+    for file in site.data(0).glob("logs/1/*.key"):
+        shutil.copy(file, saved / "logs/1")
+    site.run(*command)
+    assert site.values("copy") == site.sent["orders"]
+
+
 def test_verify_notices_a_missing_key_file(site):
     """Regression: it called a directory intact whose records nobody could read."""
     backed_up(site)

@@ -15,11 +15,13 @@ use crate::confirm::{self, Consent};
 use crate::error::{CliError, Result};
 use crate::master_keys;
 use crate::online::{self, Timeouts};
-use crate::output::{Answer, Output, printable, row, table};
+use crate::output::{Answer, Output, printable, row, table, warn};
 use crate::progress::{self, Bar};
 
 /// Most partitions with plain records in the text of the status.
 const RANGES_MAX: usize = 20;
+const WITHOUT_ARCHIVE: &str = "no member has `archive.url`, so no archive is checked. If the cluster has had one, all of its \
+     backups may need this key: keep the key until you have set `archive.url` again and repeated the command";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Keys {
@@ -125,10 +127,14 @@ async fn retire(id: MasterKeyId, consent: Consent, client: &Client, output: &Out
     if status.current == Some(id) || key.channels > 0 {
         return Err(CliError::MasterKeyInUse { id, channels: key.channels });
     }
+    let sees_archive = keys::sees_archive(&online::admin(client), &status).await?;
+    if !sees_archive {
+        warn(WITHOUT_ARCHIVE);
+    }
     if consent.is_needed() {
         let facts = vec![
             ("deleted channels that only this key restores", Some(deleted(key))),
-            ("backups with such channels", Some(listed(&key.backups))),
+            ("backups with such channels", sees_archive.then(|| listed(&key.backups))),
         ];
         confirm::ask(client, format!("Retire master key {id}"), facts).await?;
     }
@@ -137,7 +143,8 @@ async fn retire(id: MasterKeyId, consent: Consent, client: &Client, output: &Out
     let after = read(client).await?;
     check_known(&after)?;
     let key = after.keys.iter().find(|key| key.id == id).unwrap_or(key);
-    let (deleted, backups) = (deleted(key), listed(&key.backups));
+    let deleted = deleted(key);
+    let backups = if sees_archive { listed(&key.backups) } else { "unknown".to_owned() };
     let text = format!(
         "master key {id} is retired\ndeleted channels that only this key restores: {deleted}\n\
          backups with such channels: {backups}\n\
@@ -145,7 +152,12 @@ async fn retire(id: MasterKeyId, consent: Consent, client: &Client, output: &Out
     );
     output.show(
         &text,
-        &json!({ "retired": id, "deleted_channels": key.deleted_channels, "backups": key.backups }),
+        &json!({
+            "retired": id,
+            "deleted_channels": key.deleted_channels,
+            "backups": key.backups,
+            "archive_checked": sees_archive,
+        }),
     );
     Ok(())
 }

@@ -41,14 +41,16 @@ pub fn key_id(batch: &[u8]) -> Option<KeyId> {
     is_encrypted(batch).then(|| KeyId(u64::from_be_bytes(*id)))
 }
 
-/// Turns one encrypted batch into the original. Computes no checksum, and copies only shared bytes.
+/// Turns one encrypted batch into the original, in place. Computes no checksum.
 ///
 /// `open` gets the salt, the associated data, and the ciphertext with its tag. It decrypts in place, and says whether
 /// the tag was right. The result is `None` if it was not.
-pub fn decrypt_with(batch: Bytes, open: impl FnOnce(&Salt, &[u8], &mut [u8]) -> bool) -> Option<Bytes> {
-    let stored = BatchHeader::parse(&batch).ok()?;
-    let plain_bytes = batch.len().checked_sub(ENCRYPTION_BYTES).filter(|bytes| *bytes >= HEADER_BYTES)?;
-    let mut bytes = BytesMut::from(batch);
+pub fn decrypt_with(
+    mut bytes: BytesMut,
+    open: impl FnOnce(&Salt, &[u8], &mut [u8]) -> bool,
+) -> Option<Bytes> {
+    let stored = BatchHeader::parse(&bytes).ok()?;
+    let plain_bytes = bytes.len().checked_sub(ENCRYPTION_BYTES).filter(|bytes| *bytes >= HEADER_BYTES)?;
     let (readable, text) = bytes.split_at_mut_checked(CIPHERTEXT_AT)?;
     if !open(readable.last_chunk()?, readable.get(PREFIX_BYTES..SALT_AT)?, text) {
         return None;
@@ -130,7 +132,7 @@ impl StoredBatch {
     /// The original of an encrypted batch: see [`decrypt_with`].
     pub fn decrypt_with(self, open: impl FnOnce(&Salt, &[u8], &mut [u8]) -> bool) -> Option<AnyBatch> {
         let AnyBatch { bytes, count, codec, .. } = self.0;
-        let bytes = decrypt_with(bytes, open)?;
+        let bytes = decrypt_with(bytes.into(), open)?;
         Some(AnyBatch { header: BatchHeader::parse(&bytes).ok()?, bytes, count, codec })
     }
 

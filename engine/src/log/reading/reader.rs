@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tidelog_wire::batch::{self, AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
@@ -218,16 +218,24 @@ impl LogReader {
     /// - [`ReadError::Removed`]: the log was removed.
     /// - [`ReadError::Io`]: another file operation failed.
     pub fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
+        self.read_mut(from, max_bytes).map(ReadBatches::freeze)
+    }
+
+    /// As [`LogReader::read`], for a caller that decrypts the batches in place.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn read_mut(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches<BytesMut>, ReadError> {
         self.noted(from, self.read_above(|view| view.start, from, max_bytes))
     }
 
-    /// As [`LogReader::read`], for a thread that must not wait for the disk.
+    /// As [`LogReader::read_mut`], for a thread that must not wait for the disk.
     ///
     /// It serves a reader that follows the log: an earlier read has ended at `from`, at most 64 KiB of the active segment come
     /// after that, and the page cache has them. In all other cases, and after any problem, it returns `None` and has
-    /// changed nothing. Call [`LogReader::read`] then.
+    /// changed nothing. Call [`LogReader::read_mut`] then.
     #[must_use]
-    pub fn read_cached(&self, from: Offset, max_bytes: usize) -> Option<ReadBatches> {
+    pub fn read_cached(&self, from: Offset, max_bytes: usize) -> Option<ReadBatches<BytesMut>> {
         let (segment, limit) = {
             let mut view = self.shared.view();
             self.shared.not_ended(&view).ok()?;
@@ -265,18 +273,21 @@ impl LogReader {
             return None;
         }
         let open = self.shared.core.open_files.get((self.shared.id, segment.base), self.shared.session)?;
-        let bytes =
-            Bytes::from(open.file.read_cached(position, len.min(span.max_bytes.max(READ_BYTES_MIN)))?);
-        Some(take_batches(&bytes, position, self.shared.tag, Span { limit: span.limit.min(end), ..span }))
+        let bytes = open.file.read_cached(position, len.min(span.max_bytes.max(READ_BYTES_MIN)))?;
+        Some(take_batches(bytes, position, self.shared.tag, Span { limit: span.limit.min(end), ..span }))
     }
 
     /// As [`LogReader::read`], also before the log start if a segment still has `from`.
     pub(super) fn read_kept(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
-        self.noted(from, self.read_above(View::first_kept, from, max_bytes))
+        self.noted(from, self.read_above(View::first_kept, from, max_bytes)).map(ReadBatches::freeze)
     }
 
     /// Keeps [`LogReader::refusals`] current after a read at `from`.
-    fn noted(&self, from: Offset, read: Result<ReadBatches, ReadError>) -> Result<ReadBatches, ReadError> {
+    fn noted(
+        &self,
+        from: Offset,
+        read: Result<ReadBatches<BytesMut>, ReadError>,
+    ) -> Result<ReadBatches<BytesMut>, ReadError> {
         match &read {
             Ok(read) => self.shared.refusals.end(&(from..read.next)),
             Err(ReadError::Unreadable { range, .. }) => self.shared.refusals.note(range.clone()),
@@ -290,7 +301,7 @@ impl LogReader {
         first: impl Fn(&View) -> Offset,
         from: Offset,
         max_bytes: usize,
-    ) -> Result<ReadBatches, ReadError> {
+    ) -> Result<ReadBatches<BytesMut>, ReadError> {
         let mut at = from;
         let max_bytes = max_bytes.min(READ_BYTES_MAX);
         loop {
@@ -435,7 +446,7 @@ impl LogReader {
         from: Offset,
         limit: Offset,
         max_bytes: usize,
-    ) -> Result<ReadBatches, ReadError> {
+    ) -> Result<ReadBatches<BytesMut>, ReadError> {
         let open = self.shared.open_segment(segment)?;
         let file = open.file.as_ref();
         let span = Span { from, limit, max_bytes };
@@ -483,7 +494,7 @@ impl LogReader {
             .map_err(|source| read_failed(segment, "read batches", source))
     }
 
-    fn taken(&self, segment: &Segment, taken: Taken, next: Offset) -> ReadBatches {
+    fn taken(&self, segment: &Segment, taken: Taken, next: Offset) -> ReadBatches<BytesMut> {
         self.shared.hints.put(Hint { offset: next, base: segment.base, position: taken.position });
         ReadBatches { batches: taken.batches, next }
     }

@@ -183,7 +183,7 @@ fn an_unknown_key_and_a_wrong_tag_stop_readers_and_compaction_and_are_no_damage(
             cluster.produce_keys(group, log, &[1]).await;
             let goal = cluster.compact_segment(group, log, 3, 6).await;
             let error = match unknown {
-                Some(key) => BrokerError::UnknownKey { log, key },
+                Some(key) => BrokerError::UnknownKey { log, offset: Offset(4), key },
                 None => BrokerError::WrongTag { log, offset: Offset(4), key },
             };
             assert_eq!(cluster.fetch_offsets(log, 3).await, Ok(vec![3]));
