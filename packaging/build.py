@@ -112,9 +112,13 @@ def debian(cargo_deb, stage, out, version, environment):
     changelog = stage / "share/doc/tidelog/changelog.Debian.gz"
     write(changelog, changes.encode())
     options = ["--package", "tidelog-frontends", "--no-build", "--no-strip", "--locked", "--output", f"{out}/"]
-    output(cargo_deb, "deb", *options, cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
+    output(cargo_deb, "deb", "--fast", *options, cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
     changelog.unlink()
     [package] = out.glob("*.deb")
+    # cargo-deb has no option for the level of xz, and the highest one saves an eighth.
+    unpacked = stage.parent / "unpacked"
+    output("dpkg-deb", "--raw-extract", package, unpacked, umask=0o022)
+    output("dpkg-deb", "--root-owner-group", "-Zxz", "-z9", "--build", unpacked, package, env=environment)
     return package
 
 
