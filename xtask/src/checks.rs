@@ -26,6 +26,7 @@ fn gate() -> Vec<Step> {
         Step::task("tidy"),
         Step::task("ruff").needs(PYTHON),
         Step::task("features"),
+        Step::task("lock-files"),
         Step::task("clippy").beside(),
         Step::task("build"),
         Step::task("simulation").beside(),

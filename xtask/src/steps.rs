@@ -30,6 +30,8 @@ const PACKAGERS: [Tool; 2] =
 pub(crate) const PACKAGES: &str = "packages";
 /// The crates that users put into their programs, and those that these need.
 const EMBEDDABLE: [&str; 4] = ["tidelog-wire", "tidelog-engine", "tidelog-tls", "tidelog-client"];
+/// The other workspaces that depend on our crates. Only longer checks build them.
+const DEPENDENTS: [&str; 2] = ["fuzz/Cargo.toml", "testing/system/queues/load/Cargo.toml"];
 
 /// Features of our crates that only tests may enable.
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
@@ -68,6 +70,13 @@ pub(crate) fn advisories(workspace: &Workspace) -> Result<()> {
 fn cargo_deny(workspace: &Workspace, checks: &[&str]) -> Result<()> {
     let check = ["--workspace", "--locked", "check", "--hide-inclusion-graph"];
     workspace.run(&Program::new(CARGO_DENY.install(workspace)?).arguments(check).arguments(checks))
+}
+
+/// Checks that the lock files of the [`DEPENDENTS`] have the present versions and dependencies of our crates.
+pub(crate) fn lock_files(workspace: &Workspace) -> Result<()> {
+    DEPENDENTS.iter().try_for_each(|manifest| {
+        workspace.run(&cargo(["update", "--workspace", "--locked", "--manifest-path", manifest]))
+    })
 }
 
 /// Checks that a plain `cargo build` enables none of the [`TEST_FEATURES`].
