@@ -89,15 +89,10 @@ impl Keys<'_> {
                 keyring.rotate(to, cause(), within).await.map(|()| KeyAnswer::Done(to))?
             }
             KeyRequest::Finish { master } => self.finish(handle, master).await?,
-            KeyRequest::Retire { master } => {
-                handle.catalogue().check_retire(master).map_err(KeysError::from)?;
-                match self.complete_archive(handle).await {
-                    Some(working) => working,
-                    None => {
-                        keyring.retire(master, cause(), within).await.map(|()| KeyAnswer::Done(master))?
-                    }
-                }
-            }
+            KeyRequest::Retire { master } => match self.retire(handle, master).await {
+                Err(error @ KeysError::Unfinished { .. }) => self.working(0, awaited(&error)),
+                answer => answer?,
+            },
             KeyRequest::Status { with_archive } => self.status(handle, with_archive).await?,
             KeyRequest::Problems => KeyAnswer::Problems(Box::new(self.problems(handle))),
             KeyRequest::PlainStarts => KeyAnswer::PlainStarts(status::plain_starts(handle)),
@@ -115,6 +110,17 @@ impl Keys<'_> {
             ));
         }
         Ok(working.unwrap_or(KeyAnswer::Done(master)))
+    }
+
+    async fn retire(self, handle: &NodeHandle, master: MasterKeyId) -> Result<KeyAnswer, KeysError> {
+        let (keyring, within) = (handle.keyring(), self.context.retry_time());
+        // A client that waits for a member repeats its request, and must not make the node read the archive each time.
+        keyring.check_retire(master, within).await?;
+        if let Some(working) = self.complete_archive(handle).await {
+            return Ok(working);
+        }
+        keyring.retire(master, handle.cause(self.context.actor()), within).await?;
+        Ok(KeyAnswer::Done(master))
     }
 
     /// Stores the key files that the archive lacks. `None` once it has all, or if no member has an archive.

@@ -89,7 +89,7 @@ pub enum KeysError {
     )]
     NoAnswer { node: NodeId },
     #[error(
-        "E1935 {channels} channels and {} nodes do not use the new keys yet; the cluster continues by itself: start \
+        "E1935 {channels} channels and {} nodes have not confirmed the new keys; the cluster continues by itself: start \
          all nodes, and watch `tidelog keys status`",
         .nodes.len()
     )]

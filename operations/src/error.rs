@@ -115,7 +115,7 @@ pub enum OperationError {
     #[error("E3521 a node runs a release without encryption; nothing was changed: upgrade all nodes first")]
     KeysUnsupported,
     #[error(
-        "E3522 the check of the archive has not ended; nothing was changed: keep all master keys, check the store, and \
+        "E3522 the check of the keys has not ended; nothing was changed: keep all master keys, remove the cause, and \
          repeat the command; cause: {why}"
     )]
     KeysUnchecked { why: String },

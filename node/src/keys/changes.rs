@@ -54,6 +54,11 @@ pub(super) fn check_given(
     Ok(())
 }
 
+fn unfinished(catalogue: &Catalogue, nodes: Vec<NodeId>) -> KeysError {
+    let channels = catalogue.keys_pending().into_iter().filter(|owner| *owner != PASSWORDS).count();
+    KeysError::Unfinished { channels, nodes }
+}
+
 impl Keyring<'_> {
     /// The report of this node.
     #[must_use]
@@ -180,23 +185,35 @@ impl Keyring<'_> {
         if behind.is_empty() {
             return Ok(());
         }
-        let channels = catalogue.keys_pending().into_iter().filter(|owner| *owner != PASSWORDS).count();
-        Err(KeysError::Unfinished { channels, nodes: behind.into_keys().collect() })
+        Err(unfinished(&catalogue, behind.into_keys().collect()))
+    }
+
+    /// Checks that no live channel and no member needs a master key.
+    ///
+    /// # Errors
+    /// What needs it or does not answer. [`KeysError::Unfinished`] while a member cannot tell yet, as after its start.
+    pub async fn check_retire(self, master: MasterKeyId, within: Duration) -> Result<(), KeysError> {
+        self.confirmed(within).await?.check_retire(master)?;
+        let mut behind = Vec::new();
+        for (node, report) in self.reports(within).await {
+            let report = report.ok_or(KeysError::NoAnswer { node })?;
+            if report.needed.contains(&master) {
+                return Err(KeysError::NodeNeedsKey { node, master });
+            }
+            // A node that is behind may still write files with this key.
+            if report.completed < self.node.catalogue().key_revision() {
+                behind.push(node);
+            }
+        }
+        if behind.is_empty() { Ok(()) } else { Err(unfinished(&self.node.catalogue(), behind)) }
     }
 
     /// Retires a master key that no live channel and no member needs. The caller checks the archive.
     ///
     /// # Errors
-    /// As [`Keyring::enable`].
+    /// As [`Keyring::check_retire`] and [`Keyring::enable`].
     pub async fn retire(self, master: MasterKeyId, cause: Cause, within: Duration) -> Result<(), KeysError> {
-        self.confirmed(within).await?.check_retire(master)?;
-        for (node, report) in self.reports(within).await {
-            // A node that is behind may still write files with this key.
-            let report = report.ok_or(KeysError::NoAnswer { node })?;
-            if report.needed.contains(&master) || report.completed < self.node.catalogue().key_revision() {
-                return Err(KeysError::NodeNeedsKey { node, master });
-            }
-        }
+        self.check_retire(master, within).await?;
         self.commit(MetaCommand::ChangeKeys(KeyChange::Retire { master }).caused_by(cause), within).await
     }
 

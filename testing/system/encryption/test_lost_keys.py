@@ -85,7 +85,6 @@ def test_a_retirement_says_that_it_has_seen_no_archive(site):
     site.down()
     config.write_text(with_archive)
     site.up()
-    until("the node's first check of its key files", lambda: site.succeeds("keys", "retire", old))
     repeated = site.json("keys", "retire", old)
     assert site.key(new)["backups"] == ["first"] and not site.key(old)["backups"]
     assert "backups with such channels: unknown" in blind.stdout and "`archive.url`" in blind.stderr

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use tidelog_engine::encryption::{KeyError, key_file};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::StartError;
+use tidelog_operations::keys;
 use tidelog_sim::keys::{key_files, master_id, master_keys};
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::protocol::AccessRequest;
@@ -102,6 +104,31 @@ fn a_master_key_stays_until_a_node_that_missed_the_rotation_is_back() {
         cluster.nodes[2].master_keys = Some(master_keys([1]));
         cluster.start(2).await;
         assert_eq!(cluster.read_values(2, log).await, [0, 1, 2, 3, 4]);
+    });
+}
+
+/// Regression: a node that had not checked its files yet was said to need the key.
+#[test]
+fn a_retirement_waits_for_a_node_that_has_just_started() {
+    Cluster::new(1).with_keys().play(async |cluster| {
+        let (group, _) = cluster.begin_encrypted().await;
+        cluster.rotate_keys(1).await;
+        cluster.settle(group).await;
+        let follower = (cluster.node(0).leader(GroupId::META).unwrap().get() + 1) % NODES;
+        cluster.kill(follower);
+        let disk = cluster.nodes[usize::try_from(follower).unwrap()].disk.clone();
+        disk.inject(Fault {
+            lasting: Lasting::Always,
+            ..Fault::next(Operation::Sync, Failure::Io).on_path(".key")
+        });
+        cluster.start(follower).await;
+        let (repaired, clock) = (cluster.now() + WAIT, cluster.test.clone());
+        cluster.test.spawn(Box::pin(async move {
+            clock.sleep(WAIT).await;
+            disk.clear_faults();
+        }));
+        Box::pin(keys::retire(&cluster.admin(), master_id(0))).await.unwrap();
+        assert!(cluster.now() >= repaired, "it has not waited for the node");
     });
 }
 
