@@ -30,6 +30,8 @@ WORKERS, FETCH = 16, 100
 GROWTH_MAX = 64 * MIB
 LATENESS_MS_MAX = 1_000
 SAMPLE_SECONDS = 0.1
+# The leader begins to read records ahead so long before their time. It reads only those that the queue knows by then.
+AHEAD_SECONDS = 30
 # Longest wait for the records around the failover. A lock lasts 30 s.
 FAILOVER_MS_MAX = 90_000
 # Records that arrive so soon after the kill may have come from the old leader.
@@ -142,7 +144,7 @@ def workers(new_cluster, load, option, seconds):
     with new_cluster() as cluster:
         cluster.start().settle().create(CHANNEL, "--set", "delivery.delay.enable=true")
         began = now_ms()
-        schedule = Schedule(records, rate, began + option("--lead-seconds", 100) * 1_000, option("--ascending"))
+        schedule = Schedule(records, rate, began + option("--lead-seconds", 140) * 1_000, option("--ascending"))
         load.run("fill-delayed", profile=cluster.profile, channel=CHANNEL, schedule=schedule._asdict())
         print(f"\nstored {records:,} delayed records in {(now_ms() - began) / 1_000:.1f} s")
         for node in cluster.admin:
@@ -153,7 +155,7 @@ def workers(new_cluster, load, option, seconds):
         workers, began = Workers(cluster, load, schedule), now_ms()
         has_read = workers.wait(schedule.start_ms, lambda: workers.queue()["ready"] == 0)
         spare = (schedule.start_ms - now_ms()) / 1_000
-        assert has_read and spare >= 0, "records became due before the queue had read its log; raise --lead-seconds"
+        assert has_read and spare >= AHEAD_SECONDS, "the queue has read its log too late; raise --lead-seconds"
         print(f"the queue has read its log after {(now_ms() - began) / 1_000:.1f} s; {spare:.0f} s to spare")
         # A record that is in time must not become late because of the kill.
         workers.wait(schedule.start_ms + seconds * 1_000 + LATENESS_MS_MAX)
