@@ -264,7 +264,13 @@ async fn dispatch(client: &Client, header: &RequestHeader, request: Request) -> 
     if share::APIS.contains(&api) {
         return Box::pin(share::answer(client, request, info)).await;
     }
-    groups::answer(broker, version, request, info, address_of).await
+    let mut response = groups::answer(broker, version, request, info, address_of).await;
+    if let Some(Response::OffsetFetch(offsets)) = &mut response
+        && client.is_librdkafka.load(Ordering::Relaxed)
+    {
+        groups::offset_fetch::make_librdkafka_retry(offsets);
+    }
+    response
 }
 
 fn is_served(api: ApiKey) -> bool {

@@ -90,6 +90,8 @@ pub(super) struct Client {
     pub(super) is_misdirected: AtomicBool,
     /// Whether it has sent a request with `acks=0` under a quota. Others may wait behind that, also after the quota is removed.
     pub(super) is_held: AtomicBool,
+    /// Whether it has named librdkafka or a binding of it as its software.
+    pub(super) is_librdkafka: AtomicBool,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its entry in the list of connections.
@@ -111,6 +113,7 @@ impl Client {
         let software = &request.client_software_name;
         self.listed.set_software(&format!("{software} {}", request.client_software_version));
         if software == "librdkafka" || software.starts_with("confluent-kafka-") {
+            self.is_librdkafka.store(true, Ordering::Relaxed);
             self.pipeline.client_reuses_sequences();
         }
     }
@@ -386,6 +389,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         has_closed: watch::Sender::new(false),
         is_misdirected: AtomicBool::new(false),
         is_held: AtomicBool::new(false),
+        is_librdkafka: AtomicBool::new(false),
         zone_reads: Mutex::default(),
         transactions: TransactionSession::default(),
         shared,

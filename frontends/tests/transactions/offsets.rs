@@ -46,6 +46,32 @@ async fn staged_offsets_count_once_their_transaction_commits() {
     assert_eq!(committed(&mut consumer, true).await, (GOOD, 5));
 }
 
+/// Regression: after `NOT_COORDINATOR` for a partition, librdkafka 2.16 never read it. sarama needs just that code.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_librdkafka_hears_of_unstable_offsets_from_a_node_that_is_not_the_coordinator() {
+    let (_cluster, addresses) = start().await;
+    let of_librdkafka = (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1000);
+    for (software, expected) in [("sarama", (ErrorCode::NOT_COORDINATOR, -1)), ("librdkafka", of_librdkafka)]
+    {
+        let refusal = until("a node that is not the coordinator", || async {
+            for address in &addresses {
+                let mut client = Client::connect(*address).await;
+                let hello =
+                    ApiVersionsRequest { client_software_name: software.to_owned(), ..Default::default() };
+                assert_eq!(ask!(client, 3, ApiVersions, hello).error_code, GOOD);
+                let response = ask!(client, 7, OffsetFetch, fetch_request(false));
+                if response.error_code == ErrorCode::NOT_COORDINATOR {
+                    return Some(response);
+                }
+            }
+            None
+        })
+        .await;
+        let partition = &refusal.topics[0].partitions[0];
+        assert_eq!((partition.error_code, partition.committed_offset), expected, "{software}");
+    }
+}
+
 /// The coordinator replicates no commit that repeats the stored offset, unless that changes the outcome.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_plain_commit_replaces_a_staged_offset_also_if_it_changes_nothing() {

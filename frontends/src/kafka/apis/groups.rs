@@ -9,7 +9,7 @@ mod heartbeat;
 mod join_group;
 mod leave_group;
 mod list_groups;
-mod offset_fetch;
+pub(super) mod offset_fetch;
 #[cfg(test)]
 mod tests;
 
