@@ -12,6 +12,7 @@ from system.mirror.sites import Front, numbered
 
 LINES = {client.name: client.line for client in CLIENTS}
 PARTITIONS = 2
+LIBRDKAFKA = ["confluent-kafka", "kip-848"]
 
 
 def two_sites(new_site, nodes=1):
@@ -28,7 +29,11 @@ class Application:
     def __init__(self, site, name, servers):
         self.topic, self.driver = name, Driver(site, name, [*LINES[name](), servers])
         site.create(name, partitions=PARTITIONS)
-        self.member = Member(self.driver, name, name, "earliest")
+        consumer = self.driver
+        # librdkafka 2.16 can keep the address of its former coordinator. So its members need all addresses to move.
+        if name in LIBRDKAFKA:
+            consumer = Driver(site, f"{name}-member", [*LINES[name](), site.front.everything])
+        self.member = Member(consumer, name, name, "earliest")
         plan = [[number % PARTITIONS, str(number)] for number in range(20_000)]
         self.driver.stream(topic=name, plan=plan, pause_ms=50)
 
