@@ -27,6 +27,12 @@ async fn a_cluster_of_one_grows_to_three_while_it_is_written() {
     cluster.voters_are(&[0, 1, 2]).await;
     let expected: Vec<_> = (0..written).map(|number| format!("record {number}")).collect();
     assert_eq!(cluster.records(log, &[0, 1, 2]).await, expected);
+    // A leader leaves the joint configuration before its followers do. It reports the members once a majority knows them.
+    cluster
+        .knows(0, "each group has three voters", |known| {
+            known.groups().all(|(_, placement)| placement.replicas.len() == 3 && placement.is_settled())
+        })
+        .await;
     // The cluster no longer needs the first node.
     cluster.kill(0).await;
     cluster.append(log, "after").await;
