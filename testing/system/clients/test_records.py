@@ -2,6 +2,7 @@
 
 import gzip
 import itertools
+import os
 import signal
 import subprocess
 import time
@@ -12,7 +13,7 @@ from system.clients.features import Feature
 from system.clients.run import Sent
 from system.harness import processes
 from system.harness.cluster import PARTITIONS
-from system.harness.driver import Member, have_equal_shares
+from system.harness.driver import Driver, Member, have_equal_shares
 from system.harness.kafka import CODECS, compare
 from system.harness.processes import ROOT, SECONDS_MAX, until
 
@@ -215,3 +216,19 @@ def test_flights(run):
     kcat.stdin.close()
     assert kcat.wait(SECONDS_MAX) == 0, "kcat could not send everything"
     compare(processes.run(*partition, "-C", "-o", "beginning", "-e", "-q").splitlines(), sent)
+
+
+@pytest.mark.quick
+@pytest.mark.only("kcat")
+def test_the_driver_reports_each_record(client, new_sandbox, monkeypatch):
+    """Regression: the driver dropped a record that it parsed during a poll, so it seemed that the node had skipped it.
+
+    A script stands in for kcat, and prints numbers.
+    """
+    count = 200_000
+    with new_sandbox() as sandbox:
+        processes.write_script(sandbox.folder / "kcat", f"""seq -f '{{"payload": %.0f}}' {count}""")
+        monkeypatch.setenv("PATH", str(sandbox.folder), prepend=os.pathsep)
+        member = Member(Driver(sandbox, "client", [*client.line(), "no-server"]), "group", "topic", "earliest")
+        until("the last record arrives", lambda: member.poll()[-1:] == [count], pause_max=0)
+        compare(member.values, range(1, count + 1))

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import queue
 import re
 import subprocess
 import sys
@@ -9,7 +10,7 @@ import threading
 import time
 import zlib
 
-from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, login, serve
+from serve import CHECK_SECONDS, SECONDS_MAX, drain, login, serve
 
 # The number of partitions of the topics of transactions.
 PARTITIONS = 4
@@ -135,14 +136,14 @@ class Member:
         # Without -E, a quick rolling restart can end kcat: findings/kcat-rolling-restart.sh.
         line = ["kcat", "-E", "-b", servers, "-G", group, *options, "-u", "-J", topic]
         self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-        self.values = []
+        self.values = queue.SimpleQueue()
         self.assigned = []
         for work in (self.read_records, self.read_messages):
             threading.Thread(target=work, daemon=True).start()
 
     def read_records(self):
         for line in self.process.stdout:
-            self.values.append(json.loads(line)["payload"])
+            self.values.put(json.loads(line)["payload"])
 
     def read_messages(self):
         for line in self.process.stderr:
@@ -152,11 +153,7 @@ class Member:
                 self.assigned = sorted(int(partition) for partition in re.findall(r"\[(\d+)\]", assigned))
 
     def poll(self):
-        end = time.monotonic() + POLL_MS / 1_000
-        while not self.values and time.monotonic() < end:
-            time.sleep(0.02)
-        values, self.values = self.values, []
-        return values
+        return drain(self.values)
 
     def leave(self):
         self.process.terminate()

@@ -146,22 +146,27 @@ class Member:
             self.error = error
 
     def take(self):
-        """The values since the last call. Waits a moment for the first one."""
+        """The values since the last call."""
         if self.error:
             raise self.error
-        values = []
-        try:
-            values.append(self.values.get(timeout=POLL_MS / 1_000))
-            while True:
-                values.append(self.values.get_nowait())
-        except queue.Empty:
-            return values
+        return drain(self.values)
 
     def leave(self):
         self.is_leaving = True
         self.thread.join()
         if self.error:
             raise self.error
+
+
+def drain(waiting):
+    """Takes all values from a queue. Waits a moment for the first one."""
+    values = []
+    try:
+        values.append(waiting.get(timeout=POLL_MS / 1_000))
+        while True:
+            values.append(waiting.get_nowait())
+    except queue.Empty:
+        return values
 
 
 def encode(text):
