@@ -4,6 +4,7 @@ import functools
 
 from system.harness.cluster import PARTITIONS
 from system.harness.driver import Driver, Member
+from system.harness.processes import SECONDS_MAX, poll
 
 
 class LeaderChanged(Exception):
@@ -66,5 +67,12 @@ class Sent:
             self.values += values
             self.of_partition[partition] += values
 
-    def are_in(self, *members):
-        return {value for member in members for value in member.poll()}.issuperset(self.values[self.since :])
+    def missing_in(self, *members):
+        received = {value for member in members for value in member.poll()}
+        return [value for value in self.values[self.since :] if value not in received]
+
+    def wait(self, what, *members):
+        """Waits until the members together have all values."""
+        if not poll(lambda: not self.missing_in(*members)):
+            missing = self.missing_in(*members)
+            raise AssertionError(f"not within {SECONDS_MAX} s: {what}; {len(missing)} missing, first {missing[:20]}")

@@ -2,6 +2,7 @@
 
 import gzip
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -88,24 +89,24 @@ def test_group(run):
     """Members join, leave and crash. The others take over the partitions, and miss no record."""
     sent = Sent(run)
     first = run.member()
-    until("the first member has read everything", lambda: sent.are_in(first))
+    sent.wait("the first member has read everything", first)
     second = run.member()
     until("each member has its share", lambda: have_equal_shares(first, second))
     sent.more()
-    until("both together have read everything", lambda: sent.are_in(first, second))
+    sent.wait("both together have read everything", first, second)
     second.leave()
     until("the first member has all partitions", lambda: len(first.assigned()) == PARTITIONS)
     third = run.member()
     until("the third member has its share", lambda: have_equal_shares(first, third))
     third.kill()
     sent.more()
-    until("the first member has taken over", lambda: sent.are_in(first, second))
+    sent.wait("the first member has taken over", first, second)
     first.leave()
     # The group continues at its committed offsets.
     sent.since = len(sent.values)
     sent.more()
     last = run.member()
-    until("a new member has read the rest", lambda: sent.are_in(last))
+    sent.wait("a new member has read the rest", last)
     assert sorted(last.values) == sorted(sent.values[sent.since :]), "it read more than the rest"
     last.leave()
 
@@ -115,10 +116,10 @@ def test_pattern(run):
     """The coordinator selects the topics of a member by a pattern, also one that is created later."""
     sent = Sent(run)
     member = Member(run.driver(), run.group, f"^{run.topic}.*", "earliest")
-    until("the member has read everything", lambda: sent.are_in(member))
+    sent.wait("the member has read everything", member)
     run.topic += "-later"
     later = Sent(run)
-    until("the member reads the later topic", lambda: later.are_in(member))
+    later.wait("the member reads the later topic", member)
     member.leave()
 
 
@@ -148,7 +149,7 @@ def test_recreated(run):
         run.topic = f"{run.group}{'-restarted' * is_stopped}{'-behind' * is_behind}"
         sent = Sent(run, 50 if is_behind else 100, partitions=1)
         member = run.member()
-        until("the member has read everything", lambda: sent.are_in(member))
+        sent.wait("the member has read everything", member)
         if is_stopped:
             member.leave()
         else:
@@ -163,7 +164,7 @@ def test_recreated(run):
             member = run.member(reset="latest")
         else:
             member.driver.process.signal(signal.SIGCONT)
-        until(f"{run.topic}: the member has all new records", lambda: sent.are_in(member))
+        sent.wait(f"{run.topic}: the member has all new records", member)
         member.leave()
 
 
@@ -173,12 +174,12 @@ def test_failover(run):
     """Each node is killed while the client sends and reads. All records arrive in order, none twice."""
     sent = Sent(run)
     member = run.member()
-    until("the member reads", lambda: sent.are_in(member))
+    sent.wait("the member reads", member)
     with run.cluster.killing_each() as killing:
         while not killing.done():
             sent.more()
             member.poll()
-    until("the member has read everything", lambda: sent.are_in(member))
+    sent.wait("the member has read everything", member)
     member.leave()
     for partition in range(PARTITIONS):
         found = [value for _, value, _ in run.read(partition)]
@@ -223,12 +224,13 @@ def test_flights(run):
 def test_the_driver_reports_each_record(client, new_sandbox, monkeypatch):
     """Regression: the driver dropped a record that it parsed during a poll, so it seemed that the node had skipped it.
 
-    A script stands in for kcat, and prints numbers.
+    A script stands in for kcat. Its lines are long, so that a poll meets the parser.
     """
-    count = 200_000
+    lines = "".join(json.dumps({"payload": number, "padding": [0] * 200_000}) + "\n" for number in range(30))
     with new_sandbox() as sandbox:
-        processes.write_script(sandbox.folder / "kcat", f"""seq -f '{{"payload": %.0f}}' {count}""")
+        (sandbox.folder / "lines").write_text(lines)
+        processes.write_script(sandbox.folder / "kcat", """cat lines; sleep 1; echo '{"payload": "end"}'""")
         monkeypatch.setenv("PATH", str(sandbox.folder), prepend=os.pathsep)
         member = Member(Driver(sandbox, "client", [*client.line(), "no-server"]), "group", "topic", "earliest")
-        until("the last record arrives", lambda: member.poll()[-1:] == [count], pause_max=0)
-        compare(member.values, range(1, count + 1))
+        until("the last record arrives", lambda: "end" in member.poll(), pause_max=0)
+        assert member.values == [*range(30), "end"]
