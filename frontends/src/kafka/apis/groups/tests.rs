@@ -10,7 +10,8 @@ use tidelog_wire::kafka::{
     ErrorCode, FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest,
     ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestGroup, OffsetFetchRequestTopic, Request, SyncGroupRequest,
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic, Request, SyncGroupRequest,
 };
 use tidelog_wire::protocol::{AccessRequest, NewChannel};
 
@@ -207,4 +208,23 @@ async fn a_producer_learns_at_once_that_its_transactional_id_is_too_long() {
     assert!(found.error_message.unwrap().contains("256 bytes"));
     let found = find_coordinator::answer(&broker, 4, &request, |_| None).coordinators.remove(0);
     assert_eq!(found.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+}
+
+/// A consumer must outlast a coordinator that still loads its groups, and must not wait for a permission for ever.
+#[test]
+fn librdkafka_asks_again_only_after_an_error_that_passes() {
+    let answer = |error_code| {
+        let partitions = vec![OffsetFetchResponsePartition { error_code, ..Default::default() }];
+        let topics = vec![OffsetFetchResponseTopic { name: "orders".to_owned(), partitions }];
+        let mut response = OffsetFetchResponse { topics, ..Default::default() };
+        offset_fetch::make_librdkafka_retry(&mut response);
+        let partition = &response.topics[0].partitions[0];
+        (partition.error_code, partition.committed_offset)
+    };
+    for passing in [ErrorCode::COORDINATOR_NOT_AVAILABLE, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS] {
+        assert_eq!(answer(passing), (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1000), "{passing:?}");
+    }
+    for lasting in [ErrorCode::NONE, ErrorCode::TOPIC_AUTHORIZATION_FAILED] {
+        assert_eq!(answer(lasting), (lasting, -1));
+    }
 }
