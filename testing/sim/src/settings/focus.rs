@@ -282,6 +282,12 @@ impl Settings {
                 (self.expiry_micros, self.faults) = (1_500_000, Vec::new());
                 (self.transactions.clocks_race, self.transactions.stall_one_in) = (true, 15);
             }
+            // Late offsets matter only within their epoch. Faults, stalls and a rival nearly always end it before they arrive.
+            2 => {
+                (self.faults, self.admin_micros, self.late_request_one_in) = (Vec::new(), 0, 100);
+                (self.network.loss_permille, self.network.answer_loss_permille) = (0, 0);
+                (self.transactions.clients, self.transactions.stall_one_in) = (2, 200);
+            }
             _ => {}
         }
     }
