@@ -14,6 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, EventKind, NewChannel,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{
     self, Beginning, CHANNELS_MAX, Channel, ChannelChange, ChannelState, PARTITIONS_MAX,
@@ -22,13 +26,9 @@ use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
-use tidelog_wire::access::Operation;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, EventKind, NewChannel,
-};
 
 use crate::context::Context;
 use crate::effects::Random;

@@ -25,10 +25,10 @@ use std::sync::{Arc, OnceLock};
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::directory::identity::Identity;
+use tidelog_messages::access::{Attributes, Principal};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{NodeHandle, Pace};
 use tidelog_state::command::Owner;
-use tidelog_wire::access::{Attributes, Principal};
 use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, NodeId, TimestampMs};
 use tokio::sync::watch;
 

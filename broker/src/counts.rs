@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use tidelog_consensus::metrics::{Counter, Gauge, Histogram, Histograms};
-use tidelog_wire::quotas::Direction;
+use tidelog_messages::quotas::Direction;
 
 tidelog_consensus::metrics! {
     /// Counters of the front-ends.

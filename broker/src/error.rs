@@ -9,17 +9,17 @@
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::ReadError;
+use tidelog_messages::access::{Operation, Principal, ResourceKind};
+use tidelog_messages::protocol::{ErrorCode, ErrorReply, Retry};
 use tidelog_node::keys::KeysError;
 use tidelog_state::keys::KeyRefusal;
 use tidelog_state::mirrors::MirrorRefusal;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::TransactionRefusal;
-use tidelog_wire::access::{Operation, Principal, ResourceKind};
 use tidelog_wire::ids::{
     CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
 };
 use tidelog_wire::keys::KeyId;
-use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 
 /// Pauses that clients are asked to make, in milliseconds.
 const ELECTION_MS: u32 = 50;

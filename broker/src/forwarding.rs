@@ -20,11 +20,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::transport::TransportError;
-use tidelog_wire::access::Attributes;
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{
+use tidelog_messages::access::Attributes;
+use tidelog_messages::protocol::{
     Answer, Cluster, ErrorCode, ErrorReply, Forwarded, PendingAnswer, QueueRequest, Request, Retry,
 };
+use tidelog_wire::ids::NodeId;
 use tokio::sync::Semaphore;
 
 use crate::context::Context;

@@ -18,7 +18,7 @@
 //! earlier generation reads as the first offset of the new log, so the group skips no record.
 //!
 //! Both group protocols are Kafka's, so requests, answers and error codes are those of
-//! [`tidelog_wire::kafka`]. The differences between their versions belong to the front-end.
+//! [`tidelog_messages::kafka`]. The differences between their versions belong to the front-end.
 //!
 //! | file | contents |
 //! |---|---|

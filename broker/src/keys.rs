@@ -16,16 +16,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::encryption::{KeyError, MasterKeys};
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{Answer, EventKind, KeyAnswer, KeyProblems, KeyRequest, Request};
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::NodeState;
 use tidelog_state::keys::PASSWORDS;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::Generation;
 use tidelog_wire::keys::MasterKeyId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Answer, EventKind, KeyAnswer, KeyProblems, KeyRequest, Request};
 
 use crate::context::Context;
 use crate::error::{BrokerError, invalid_request};

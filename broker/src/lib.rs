@@ -80,13 +80,13 @@ use std::sync::{Arc, Weak};
 pub use tidelog_consensus::core::ProposeError;
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
 use tidelog_engine::encryption::MasterKeys;
+pub use tidelog_messages::access::{Principal, Roles};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::NodeHandle;
 pub use tidelog_state::channels::settings::{Setting, ValueType, with_unit, without_unit};
 pub use tidelog_state::channels::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_state::queues::UNFINISHED_MAX;
 pub use tidelog_state::transactions::TransactionRefusal;
-pub use tidelog_wire::access::{Principal, Roles};
 use tidelog_wire::ids::{CertificateId, NodeId};
 
 pub use access::Access;

@@ -8,8 +8,8 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 
-use tidelog_wire::access::Operation;
-use tidelog_wire::protocol::{ErrorReply, MirrorAnswer, MirrorRequest};
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{ErrorReply, MirrorAnswer, MirrorRequest};
 
 use crate::context::Context;
 use crate::effects::Later;

@@ -57,10 +57,10 @@ mod workers;
 
 use std::sync::Arc;
 
+use tidelog_messages::protocol::{Cluster, ErrorReply};
 use tidelog_node::runtime::{NodeHandle, Pace};
 use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::{Cluster, ErrorReply};
 
 use crate::channels::{self, Channels};
 use crate::context::Context;

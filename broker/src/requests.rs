@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidelog_node::runtime::BrokerService;
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, KeyRequest, MetadataInfo,
     MirrorRequest, NewChannel, PendingAnswer, Request, RequestError, SettingInfo,
 };
+use tidelog_node::runtime::BrokerService;
+use tidelog_wire::ids::NodeId;
 
 use crate::error::invalid_request;
 use crate::forwarding::{ANSWER_BYTES_MAX, Local, carries_records};
@@ -294,8 +294,8 @@ async fn configure(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::access::Principal;
-    use tidelog_wire::protocol::AccessRequest;
+    use tidelog_messages::access::Principal;
+    use tidelog_messages::protocol::AccessRequest;
 
     use super::*;
     use crate::test_node::{TestNode, acl, change_access};

@@ -12,6 +12,9 @@ use tempfile::TempDir;
 use tidelog_consensus::core::{EntryId, GroupStatus, Members, Role, SnapshotPhase};
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_messages::access::{Acl, Operation};
+use tidelog_messages::protocol::{AccessRequest, Answer};
+use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 use tidelog_node::Node;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
@@ -19,13 +22,10 @@ use tidelog_node::runtime::{
 };
 use tidelog_state::machine::Catalogue;
 use tidelog_tls::{Authority, Credentials, PemFile};
-use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{
     ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term, TimestampMs,
 };
-use tidelog_wire::protocol::{AccessRequest, Answer};
-use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use crate::{Broker, BrokerError, Effects, GroupSettings, Limits, Principal};

@@ -23,9 +23,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
+use tidelog_messages::protocol::{ChannelStart, CursorInfo, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition, TimestampMs};
-use tidelog_wire::protocol::{ChannelStart, CursorInfo, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::*;
@@ -54,7 +54,7 @@ async fn copy(
 ) -> Result<Acknowledged, BrokerError> {
     broker
         .records()
-        .append(&tidelog_wire::protocol::Request::Copy { log, base, chain, after }, batch)
+        .append(&tidelog_messages::protocol::Request::Copy { log, base, chain, after }, batch)
         .await
         .await
 }

@@ -5,15 +5,15 @@ mod backups;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::access::{Acl, UserKeys};
-use tidelog_wire::ids::{
-    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
-};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Acl, UserKeys};
+use tidelog_messages::protocol::{
     AccessRequest, Answer, AnswerFrame, CHANNELS_PER_REQUEST_MAX, ChannelOptions, ClusterInfo, Commit,
     ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CreatedChannel, CursorInfo,
     DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
     Request, Retry, SettingInfo, VerifiedPart,
+};
+use tidelog_wire::ids::{
+    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;

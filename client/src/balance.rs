@@ -1,6 +1,8 @@
 //! Shows and steers the balance of the cluster. A node of release 0.1 refuses these requests.
 
-use tidelog_wire::protocol::{Answer, BalanceAnswer, BalancePlan, BalanceRequest, ReplicaProgress, Request};
+use tidelog_messages::protocol::{
+    Answer, BalanceAnswer, BalancePlan, BalanceRequest, ReplicaProgress, Request,
+};
 
 use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};

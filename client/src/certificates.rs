@@ -1,8 +1,8 @@
 //! Requests about certificates: revocations, and what each node uses and sees.
 
+use tidelog_messages::protocol::{AccessRequest, Answer, Request};
 use tidelog_wire::certificates::{CertificateStatus, Revocation};
 use tidelog_wire::ids::{CertificateId, NodeId};
-use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 use tokio::time::Instant;
 
 use crate::admin::{ANOTHER_NODE, unexpected};

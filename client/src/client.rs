@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{LogId, NodeId, Partition};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AnswerFrame, ChannelInfo, ChannelState, ErrorCode, ErrorReply, MetadataInfo, Request, Retry,
 };
+use tidelog_wire::ids::{LogId, NodeId, Partition};
 use tokio::time::Instant;
 
 use crate::cluster::{CallError, Cluster};

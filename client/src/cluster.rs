@@ -19,11 +19,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{LogId, NodeId};
-use tidelog_wire::limits;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelInfo, ErrorReply, MetadataInfo, NodeInfo, PartitionInfo, Request,
 };
+use tidelog_wire::ids::{LogId, NodeId};
+use tidelog_wire::limits;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 

@@ -29,9 +29,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::{Answer, AnswerFrame, ErrorCode, FetchRequest, OffsetSpec, Request};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
-use tidelog_wire::protocol::{Answer, AnswerFrame, ErrorCode, FetchRequest, OffsetSpec, Request};
 use tidelog_wire::records::{Record, Records, RecordsError};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -171,7 +171,7 @@ impl Consumer {
     ///
     /// # Errors
     /// - [`ClientError::Refused`]: for example
-    ///   [`tidelog_wire::protocol::ErrorCode::OffsetOutOfRange`], which contains the available
+    ///   [`tidelog_messages::protocol::ErrorCode::OffsetOutOfRange`], which contains the available
     ///   range.
     /// - [`ClientError::BadBatch`], [`ClientError::BadRecords`], [`ClientError::Discontinuity`]:
     ///   the received data is not valid. Nothing was skipped.

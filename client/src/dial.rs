@@ -20,10 +20,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tidelog_messages::protocol::CLOSE_CODE_CERTIFICATE;
 use tidelog_tls::{Protocol, Refusal, client_config, expect_node, first_success, node_name, refusal};
 use tidelog_wire::ids::{Incarnation, NodeId};
 use tidelog_wire::limits;
-use tidelog_wire::protocol::CLOSE_CODE_CERTIFICATE;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::CallError;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tidelog_messages::protocol::{ErrorReply, ProtocolError, Request, Retry, unexpected_answer};
 use tidelog_tls::TlsError;
 use tidelog_wire::batch::BatchError;
 use tidelog_wire::ids::{ClusterId, Incarnation, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ErrorReply, ProtocolError, Request, Retry, unexpected_answer};
 use tidelog_wire::records::{BuildError, RecordsError};
 
 /// Whether a failed request took effect.

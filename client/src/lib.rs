@@ -75,29 +75,29 @@ pub use options::{ClientOptions, ConsumerOptions, ProducerOptions, WorkerOptions
 pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, ProducerSummary};
 pub use profile::{Profile, ProfileNode};
 pub use queues::DEAD_LETTER_CHANNEL;
-pub use tidelog_wire::batch::Codec;
-pub use tidelog_wire::protocol::{
+pub use tidelog_messages::protocol::{
     AcknowledgeType, DeadLetterAction, DeadLetterInfo, FailureReport, QueueInfo, Settled, ShareGroupInfo,
     ShareGroupSummary,
 };
-pub use tidelog_wire::protocol::{
+pub use tidelog_messages::protocol::{
     ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
     ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
     ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
     MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
     VerifiedPart, Want, WantedReplica,
 };
-pub use tidelog_wire::protocol::{
+pub use tidelog_messages::protocol::{
     BalancePlan, BalanceRequest, BalanceSettings, BalanceState, NodeLoad, PlannedMove, ReplicaProgress,
 };
-pub use tidelog_wire::protocol::{
+pub use tidelog_messages::protocol::{
     ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList, Reader, ReaderKind,
 };
-pub use tidelog_wire::protocol::{
+pub use tidelog_messages::protocol::{
     ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,
     Health, HeldStart, Holder, Level, LogStarts, OpenRecords, Owner, PartitionLag, TransactionInfo,
     TransactionStatus, TransactionSummary,
 };
-pub use tidelog_wire::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
+pub use tidelog_messages::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
+pub use tidelog_wire::batch::Codec;
 pub use tidelog_wire::records::{DELIVER_AT, Record, RecordHeader};
 pub use worker::{Job, Worker};

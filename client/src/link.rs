@@ -27,10 +27,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AnswerFrame, Frame, FrameLimits, Hello, HelloAnswer, ProtocolError, Request, Welcome, encode_request,
 };
+use tidelog_wire::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 mod watch;

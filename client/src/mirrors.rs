@@ -2,7 +2,7 @@
 //!
 //! Not here: promoting and verifying, which take many requests (`tidelog-operations`).
 
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, MirrorAnswer, MirrorCreation, MirrorPlan, MirrorRequest, MirrorSpec, MirrorStatus, Request,
     UsageAnswer, UsageRequest,
 };

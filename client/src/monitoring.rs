@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, EventPage, EventsRequest,
     GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry, UsageAnswer,
     UsageRequest,
 };
+use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 

@@ -17,11 +17,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::ChannelInfo;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, Offset, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::protocol::ChannelInfo;
 use tidelog_wire::records::{BatchBuilder, BuildError, DELIVER_AT};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -426,7 +426,7 @@ impl Producer {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::protocol::{ErrorCode, Retry};
+    use tidelog_messages::protocol::{ErrorCode, Retry};
 
     use super::*;
     use crate::tests::fake::{CHANNEL, FakeCluster, Fault, refusal};

@@ -5,12 +5,12 @@
 //!
 //! Not here: taking and acknowledging records (`worker`).
 
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, ErrorCode, NewChannel,
     QueueAnswer, QueueRequest, Request, Settled, ShareGroupInfo, ShareGroupSummary,
 };
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::admin::{ask, leader_of, unexpected};
 use crate::client::{Client, Target};

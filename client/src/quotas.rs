@@ -1,7 +1,7 @@
 //! Requests about quotas. They need the permissions `describe-configs` and `alter-configs` for the cluster.
 
-use tidelog_wire::protocol::{AccessRequest, Answer, Request};
-use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
+use tidelog_messages::protocol::{AccessRequest, Answer, Request};
+use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 
 use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};

@@ -5,10 +5,10 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "only a few requests and errors are special")]
 
 use bytes::Bytes;
-use tidelog_wire::ids::{LogId, NodeId};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, Answer, Cluster, CreatedChannel, PendingAnswer, Request, RequestError, RequestErrorKind,
 };
+use tidelog_wire::ids::{LogId, NodeId};
 
 use crate::admin::leader_of;
 use crate::client::{Call, Client, Target};

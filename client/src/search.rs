@@ -1,7 +1,7 @@
 //! Searches: reads of a whole channel, in which the nodes filter and decode the records.
 
+use tidelog_messages::protocol::{Answer, Request, Search, SearchAnswer, SearchPage, SearchRequest};
 use tidelog_wire::ids::Incarnation;
-use tidelog_wire::protocol::{Answer, Request, Search, SearchAnswer, SearchPage, SearchRequest};
 use tokio::time::Instant;
 
 use crate::admin::unexpected;

@@ -6,8 +6,8 @@ use crate::{
     Client, ClientError, ClientOptions, Codec, ConsumerOptions, Delivery, NewChannel, NewRecord, Outcome,
     Producer, ProducerOptions, Profile, Start,
 };
+use tidelog_messages::protocol::{ErrorCode, Retry};
 use tidelog_wire::ids::{NodeId, Offset};
-use tidelog_wire::protocol::{ErrorCode, Retry};
 
 pub(crate) mod fake;
 mod forwarder;

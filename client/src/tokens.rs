@@ -1,7 +1,7 @@
 //! Requests about the tokens of an OIDC provider. They need the permission `describe` for the cluster.
 
+use tidelog_messages::protocol::{AccessRequest, Answer, Request, Token, TokenError, TokenLogin};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{AccessRequest, Answer, Request, Token, TokenError, TokenLogin};
 
 use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};

@@ -1,10 +1,10 @@
 //! Requests that show and abort the transactions of Kafka clients. This client cannot begin one.
 
-use tidelog_wire::ids::{GroupId, LogId, ProducerId};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, ChannelInfo, OpenRecords, OpenSelection, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer,
     TransactionInfo, TransactionRequest, TransactionSummary,
 };
+use tidelog_wire::ids::{GroupId, LogId, ProducerId};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ErrorCode, FailureReport, QueueRequest,
     Request,
 };
+use tidelog_wire::ids::{LogId, Offset};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -304,8 +304,8 @@ fn requests_of(jobs: &[Job], kind: AcknowledgeType) -> Vec<Acknowledgements> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use tidelog_messages::protocol::{Frame, FrameLimits, encode_request};
     use tidelog_wire::ids::{Generation, Partition, TimestampMs};
-    use tidelog_wire::protocol::{Frame, FrameLimits, encode_request};
     use tidelog_wire::records::Record;
 
     use super::*;

@@ -23,7 +23,7 @@
 //! The limits of requests and responses are those of native clients. `docs/applications/kafka.md` lists
 //! the served APIs and versions.
 //!
-//! Not here: the encoding of requests and responses ([`tidelog_wire::kafka`]).
+//! Not here: the encoding of requests and responses ([`tidelog_messages::kafka`]).
 
 mod apis;
 mod brokers;

@@ -86,14 +86,14 @@
 //! [`Records::fetch_many`]: tidelog_broker::Records::fetch_many
 //! [`Records::offset_at`]: tidelog_broker::Records::offset_at
 //! [`Records::produce`]: tidelog_broker::Records::produce
-//! [`NodeInfo`]: tidelog_wire::protocol::NodeInfo
-//! [`ChannelInfo`]: tidelog_wire::protocol::ChannelInfo
-//! [`GroupInfo`]: tidelog_wire::protocol::GroupInfo
+//! [`NodeInfo`]: tidelog_messages::protocol::NodeInfo
+//! [`ChannelInfo`]: tidelog_messages::protocol::ChannelInfo
+//! [`GroupInfo`]: tidelog_messages::protocol::GroupInfo
 //! [`BrokerError`]: tidelog_broker::BrokerError
 //! [`BrokerError::reply`]: tidelog_broker::BrokerError::reply
-//! [`Retry`]: tidelog_wire::protocol::Retry
-//! [`ErrorCode::GenerationMismatch`]: tidelog_wire::protocol::ErrorCode::GenerationMismatch
-//! [`ErrorCode::DamagedRange`]: tidelog_wire::protocol::ErrorCode::DamagedRange
+//! [`Retry`]: tidelog_messages::protocol::Retry
+//! [`ErrorCode::GenerationMismatch`]: tidelog_messages::protocol::ErrorCode::GenerationMismatch
+//! [`ErrorCode::DamagedRange`]: tidelog_messages::protocol::ErrorCode::DamagedRange
 
 mod admin;
 mod budget;

@@ -20,7 +20,7 @@
 //! 3. It closes the endpoint.
 //!
 //! Not here: the meaning of requests (`requests` and [`tidelog_broker`]), and the format of frames
-//! ([`tidelog_wire::protocol`]).
+//! ([`tidelog_messages::protocol`]).
 
 mod connection;
 mod requests;
@@ -36,8 +36,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
+use tidelog_messages::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
 use tidelog_tls::{Credentials, Protocol};
-use tidelog_wire::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidelog_broker::{StaleKeys, Tokens};
+use tidelog_messages::protocol::{TokenError, TokenLogin};
 use tidelog_oidc::{Error, Login, Provider, Status};
-use tidelog_wire::protocol::{TokenError, TokenLogin};
 
 /// Where the provider sends a browser back to the console.
 pub(crate) const RETURN_PATH: &str = "/console/oidc";

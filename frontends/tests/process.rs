@@ -13,9 +13,9 @@ use std::net::UdpSocket;
 
 use cluster::{Cluster, Ports, alone, batch_of, get, numbered, run, until};
 use rustix::process::{Signal, kill_process};
+use tidelog_messages::protocol::{ErrorCode, Request};
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::ids::{NodeId, Offset, TimestampMs};
-use tidelog_wire::protocol::{ErrorCode, Request};
 use tokio::io::AsyncWriteExt as _;
 
 /// The first steps of a new user: start, write, stop, start, read.

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use tidelog_wire::kafka::{decode_header, decode_request, encode_request};
+use tidelog_messages::kafka::{decode_header, decode_request, encode_request};
 
 /// In longer strings, replacement characters could exceed the limit for strings.
 const COMPARED_BYTES_MAX: usize = 10_000;

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use tidelog_wire::kafka::{ApiKey, decode_response, encode_response, encode_response_parts};
+use tidelog_messages::kafka::{ApiKey, decode_response, encode_response, encode_response_parts};
 
 /// In longer strings, replacement characters could exceed the limit for strings.
 const COMPARED_BYTES_MAX: usize = 10_000;

@@ -7,10 +7,10 @@
 
 use bytes::{Buf as _, Bytes};
 use libfuzzer_sys::fuzz_target;
+use tidelog_messages::kafka::{self, Batches, PartitionData, Request, Response};
 use tidelog_mirror::copier::answer::{Answer, Position};
 use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{Offset, ProducerId};
-use tidelog_wire::kafka::{self, Batches, PartitionData, Request, Response};
 
 fuzz_target!(|input: &[u8]| {
     let Some((from, response)) = decode(Bytes::copy_from_slice(input)) else { return };

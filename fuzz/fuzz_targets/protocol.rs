@@ -5,7 +5,9 @@
 
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
-use tidelog_wire::protocol::{AnswerFrame, Frame, FrameLimits, RequestFrame, encode_answer, encode_request};
+use tidelog_messages::protocol::{
+    AnswerFrame, Frame, FrameLimits, RequestFrame, encode_answer, encode_request,
+};
 
 fuzz_target!(|input: &[u8]| {
     let mut received = BytesMut::from(input);

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use rustls::pki_types::ServerName;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, ApiVersion, ApiVersionsRequest, DecodeError, ErrorCode, Request, Response, decode_response,
     encode_request, frame_bytes,
 };

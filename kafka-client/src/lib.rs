@@ -2,7 +2,7 @@
 //!
 //! 1. [`Properties`] reads the file of a Java client or of librdkafka.
 //! 2. [`Security`] takes its settings for TLS and SASL.
-//! 3. [`Connection`] connects, logs in, and exchanges the messages of `tidelog_wire::kafka`.
+//! 3. [`Connection`] connects, logs in, and exchanges the messages of `tidelog_messages::kafka`.
 //!
 //! Not here: leaders, retries and error codes of our own. Each caller has its own rules for them.
 #![expect(

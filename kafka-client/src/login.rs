@@ -15,8 +15,10 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use rustix::rand::{GetRandomFlags, getrandom};
+use tidelog_messages::kafka::{
+    ApiKey, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret,
+};
 use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tidelog_wire::kafka::{ApiKey, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret};
 
 use super::connection::{Connection, Fault};
 use super::oauth::OauthClient;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::kafka::{self as wire, Request, Response};
 use tidelog_tls::{HostAuthority, HostCredentials, PemFile};
-use tidelog_wire::kafka::{self as wire, Request, Response};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter};
 use tokio::net::TcpListener;
 use tokio::time::Instant;

@@ -22,10 +22,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use bincode::{Decode, Encode};
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::{encode_enum, encode_struct};
 
 use crate::enum_table::enum_table;
-use crate::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use crate::{encode_enum, encode_struct};
 pub use rules::{Acl, AddressRange, Attributes, Effect, ROLES_MAX, Roles, RuleKey};
 
 /// Longest name of a principal, in bytes.

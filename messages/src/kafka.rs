@@ -10,10 +10,10 @@
 //! - [`frame_bytes`] checks the size of a frame before memory is allocated for it.
 //! - Each length and count is compared with the rest of the frame before memory is allocated.
 //! - All array elements of a message share a memory limit,
-//!   [`KAFKA_ELEMENTS_BYTES_MAX`](crate::limits::KAFKA_ELEMENTS_BYTES_MAX).
+//!   [`KAFKA_ELEMENTS_BYTES_MAX`](tidelog_wire::limits::KAFKA_ELEMENTS_BYTES_MAX).
 //! - There is no recursion: the table limits the depth.
 //!
-//! Record batches are slices of the frame. [`Batch`](crate::batch::Batch) checks their content.
+//! Record batches are slices of the frame. [`Batch`](tidelog_wire::batch::Batch) checks their content.
 
 mod api;
 pub mod bindings;

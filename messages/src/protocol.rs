@@ -79,9 +79,9 @@ pub use events::{
 pub use failure::{ErrorCode, ErrorReply, Retry};
 pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
 pub use health::{
-    Affected, AffectedChannel, ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DiskReport,
-    Drill, Finding, FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitUse, LossBudget,
-    NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
+    Affected, AffectedChannel, ArchiveReport, CertificateReport, DamagedLog, DiskReport, Drill, Finding,
+    FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitUse, LossBudget, NextStep,
+    NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use keys::{

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bincode::{Decode, Encode};
+use tidelog_wire::{encode_enum, encode_struct};
 
 use crate::access::Principal;
-use crate::{encode_enum, encode_struct};
 
 /// Most entities with a quota. One answer of the native protocol has space for all of them.
 pub const QUOTAS_MAX: u32 = 10_000;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
-use tidelog_wire::kafka::{ApiKey, decode_request};
+use tidelog_messages::kafka::{ApiKey, decode_request};
 use tidelog_wire::limits::KAFKA_ELEMENTS_BYTES_MAX;
 
 #[global_allocator]

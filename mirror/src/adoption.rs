@@ -13,15 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_broker::{Isolation, NoBudget, current_group};
+use tidelog_messages::kafka::{ApiKey, ErrorCode};
+use tidelog_messages::protocol::{
+    Answer, ErrorReply, FetchRequest, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorRequest,
+    MirrorSpec, Request,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::mirrors::{AdoptedChannel, LogMode};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, PREFIX_BYTES};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::kafka::{ApiKey, ErrorCode};
-use tidelog_wire::protocol::{
-    Answer, ErrorReply, FetchRequest, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorRequest,
-    MirrorSpec, Request,
-};
 use tidelog_wire::records::transaction_end;
 
 use crate::error::{MirrorError, place};

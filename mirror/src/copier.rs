@@ -31,11 +31,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidelog_messages::protocol::MirrorState;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::{GroupId, LogId};
-use tidelog_wire::protocol::MirrorState;
 use tokio::sync::oneshot;
 
 use crate::Mirrors;

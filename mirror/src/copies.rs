@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_broker::{BrokerError, ProposeError, current_group, log_barrier, read_barrier};
+use tidelog_messages::protocol::{
+    Answer, CopyInfo, CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorRequest,
+    MirrorState, NodeCopies, Request, RestoredCopy, SyncInfo,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX};
 use tidelog_state::mirrors::{CopyNote, Halt, Link, LogMode, LogsCommand, Mirror, MirrorChange};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::protocol::{
-    Answer, CopyInfo, CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorRequest,
-    MirrorState, NodeCopies, Request, RestoredCopy, SyncInfo,
-};
 
 use crate::Mirrors;
 use crate::error::{MirrorError, place};

@@ -4,9 +4,9 @@
 
 use std::fmt::Display;
 
+use tidelog_messages::protocol::{ErrorCode, ErrorReply, MirrorProblem, Retry};
 use tidelog_state::mirrors::GAP_MAX;
 use tidelog_wire::ids::{NodeId, Offset, Partition};
-use tidelog_wire::protocol::{ErrorCode, ErrorReply, MirrorProblem, Retry};
 
 use crate::source::SourceError;
 

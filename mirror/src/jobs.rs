@@ -18,12 +18,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tidelog_messages::protocol::{
+    ErrorReply, JobOutcome, JobProgress, LogResult, MirrorJob, MirrorWork, OffsetSpec,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{
-    ErrorReply, JobOutcome, JobProgress, LogResult, MirrorJob, MirrorWork, OffsetSpec,
-};
 use tokio::sync::{OnceCell, watch};
 
 use crate::{Mirrors, tail, verify};

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidelog_broker::{Context, epoch_base_at};
+use tidelog_messages::kafka::{ErrorCode, MetadataResponseTopic};
+use tidelog_messages::protocol::{
+    CopyState, ErrorReply, EventKind, MIRROR_PATTERNS_MAX, MirrorAnswer, MirrorCreation, MirrorPlan,
+    MirrorRequest, MirrorSpec, MirrorState, Request, matches_pattern,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{AdoptedChannel, LogMode, MirrorChange, MirrorRefusal, epoch_base_above};
 use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch};
-use tidelog_wire::kafka::{ErrorCode, MetadataResponseTopic};
-use tidelog_wire::protocol::{
-    CopyState, ErrorReply, EventKind, MIRROR_PATTERNS_MAX, MirrorAnswer, MirrorCreation, MirrorPlan,
-    MirrorRequest, MirrorSpec, MirrorState, Request, matches_pattern,
-};
 
 use crate::error::{MirrorError, place};
 use crate::service::named;

@@ -14,12 +14,12 @@ mod readers;
 
 use std::sync::Arc;
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{ApiKey, MetadataRequest, bindings};
+use tidelog_messages::protocol::{ErrorReply, MirrorPlan, MirrorSpec, PlannedTopic, matches_pattern};
 use tidelog_state::channels::check_name;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
-use tidelog_wire::kafka::{ApiKey, MetadataRequest, bindings};
-use tidelog_wire::protocol::{ErrorReply, MirrorPlan, MirrorSpec, PlannedTopic, matches_pattern};
 
 use crate::source::{Client, Metadata};
 use crate::sync::problem::{Problem, Problems};

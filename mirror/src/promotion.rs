@@ -11,16 +11,16 @@
 use std::collections::BTreeSet;
 
 use tidelog_broker::{BrokerError, Context, ProposeError, Setting};
+use tidelog_messages::kafka::{ErrorCode, PartitionData};
+use tidelog_messages::protocol::{
+    CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorState, MirrorStatus,
+    PromotedLog, Promotion, PromotionKind,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{GAP_MAX, Link, Mirror, MirrorChange, PromotedChannel};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
-use tidelog_wire::kafka::{ErrorCode, PartitionData};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorState, MirrorStatus,
-    PromotedLog, Promotion, PromotionKind,
-};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::copies::{self, ClusterCopies};

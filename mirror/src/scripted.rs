@@ -8,16 +8,16 @@ use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
 use tidelog_broker::test_node::{TIMEOUT, TestNode};
 use tidelog_broker::{FetchLimits, Isolation, LogFetch, ResponseBudget, Setting};
+use tidelog_messages::kafka::{
+    self, ApiKey, ApiVersion, Batches, ErrorCode, FetchPartition, FetchRequest, FetchResponse, PartitionData,
+    Request, Response,
+};
+use tidelog_messages::protocol::MirrorSpec;
 use tidelog_state::channels::NewChannel;
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::mirrors::{MirrorChange, MirrorMarks, MirroredChannel};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, LeaderEpoch, LogId, Offset, Partition};
-use tidelog_wire::kafka::{
-    self, ApiKey, ApiVersion, Batches, ErrorCode, FetchPartition, FetchRequest, FetchResponse, PartitionData,
-    Request, Response,
-};
-use tidelog_wire::protocol::MirrorSpec;
 use tokio::sync::watch;
 
 use crate::source::{Link, SourceError, Sources};

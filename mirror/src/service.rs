@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use futures_util::future::select;
 use tidelog_broker::{Broker, BrokerError, Context, Effects, Later, MirrorService};
+use tidelog_messages::protocol::{ErrorReply, MirrorAnswer, MirrorRequest};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{Mirror, MirrorChange, MirrorRefusal};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::{ErrorReply, MirrorAnswer, MirrorRequest};
 
 use crate::source::{Client, KnownBrokers, Sources, printable};
 use crate::{adoption, copier, copies, jobs, lifecycle, plan, promotion, status, sync, watch};

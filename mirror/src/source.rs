@@ -19,7 +19,7 @@ mod questions;
 use std::fmt;
 
 use futures_util::future::BoxFuture;
-use tidelog_wire::kafka::{ApiVersion, Request, Response};
+use tidelog_messages::kafka::{ApiVersion, Request, Response};
 
 pub(crate) use client::KnownBrokers;
 pub use client::{Client, Metadata};

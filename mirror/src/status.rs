@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidelog_state::channels::Channel;
-use tidelog_state::machine::Catalogue;
-use tidelog_state::mirrors::{Link, Mirror};
-use tidelog_wire::ids::{Generation, LogId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     CopyInfo, CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorConcern, MirrorConcernKind,
     MirrorLag, MirrorProblem, MirrorState, MirrorStatus, MirroredChannelStatus, PromotedLog, Promotion,
     SyncInfo,
 };
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::{Link, Mirror};
+use tidelog_wire::ids::{Generation, LogId, TimestampMs};
 
 use crate::Mirrors;
 use crate::copies::{self, ClusterCopies};

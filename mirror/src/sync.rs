@@ -32,9 +32,9 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use tidelog_messages::protocol::{MirrorProblem, MirrorState, SyncInfo};
 use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::{GroupId, Term, TimestampMs};
-use tidelog_wire::protocol::{MirrorProblem, MirrorState, SyncInfo};
 
 use crate::Mirrors;
 use crate::source::{Client, Metadata, SourceError};

@@ -17,12 +17,12 @@ mod topics;
 mod writer;
 
 use futures_util::FutureExt as _;
+use tidelog_messages::kafka::ErrorCode;
+use tidelog_messages::protocol::LogResult;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::LogMode;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::kafka::ErrorCode;
-use tidelog_wire::protocol::LogResult;
 
 use crate::Mirrors;
 use crate::jobs::sides::{self, Remote, RemotePartition, Side, retried};

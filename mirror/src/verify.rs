@@ -23,11 +23,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_broker::current_group;
+use tidelog_messages::protocol::{LogResult, MirrorState};
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, Halt, LogsCommand, MirrorMarks};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{LogResult, MirrorState};
 
 use crate::jobs::sides::{self, Bounds, Side, retried};
 use crate::jobs::{Job, JobError, Result};

@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidelog_messages::kafka::ApiKey;
+use tidelog_messages::protocol::{ErrorReply, MirrorProblem, MirrorState, SyncInfo};
 use tidelog_state::channels::check_name;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{LEFT_BEHIND_MAX, Mirror, MirrorChange};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
-use tidelog_wire::kafka::ApiKey;
-use tidelog_wire::protocol::{ErrorReply, MirrorProblem, MirrorState, SyncInfo};
 
 use crate::Mirrors;
 use crate::error::{MirrorError, place};

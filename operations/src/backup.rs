@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tidelog_archive::ArchiveId;
+use tidelog_messages::protocol::{BackupProgress, BackupStep, ChannelState, MemberGroup, ShareGroupInfo};
 use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::ids::{Generation, GroupId, Offset, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{BackupProgress, BackupStep, ChannelState, MemberGroup, ShareGroupInfo};
 
 use crate::Progress;
 use crate::client::AdminClient;

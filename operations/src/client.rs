@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_node::runtime::{Clock, Executor, Job};
-use tidelog_wire::certificates::CertificateStatus;
-use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, Partition, RaftIndex, Term};
-use tidelog_wire::keys::MasterKeyId;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, Answer, ArchiveInfo, ArchivedAccess, BackupProgress, BackupStep, BarrierStep, ChannelInfo,
     ChannelOptions, Cluster, ClusterInfo, ConsumerGroupInfo, ConsumerRequest, CopyKeysRequest, CursorInfo,
     DeadLetterInfo, ErrorReply, JobProgress, KeyAnswer, KeyRequest, MetadataInfo, MirrorAnswer, MirrorJob,
     MirrorRequest, NewChannel, OffsetSpec, QueueAnswer, QueueRequest, Request, RequestError,
     RequestErrorKind, RestoredCopy, SettingInfo, ShareGroupInfo, ShareGroupSummary, unexpected_answer,
 };
-use tidelog_wire::quotas::{Entity, Rates};
+use tidelog_messages::quotas::{Entity, Rates};
+use tidelog_node::runtime::{Clock, Executor, Job};
+use tidelog_wire::certificates::CertificateStatus;
+use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, Partition, RaftIndex, Term};
+use tidelog_wire::keys::MasterKeyId;
 
 use crate::copy::WINDOW;
 use crate::error::OperationError;

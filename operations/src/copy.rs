@@ -28,10 +28,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::segment::frame::chain_after;
+use tidelog_messages::protocol::{Request, RequestError};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM, StoredBatch};
 use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Request, RequestError};
 use tidelog_wire::records::ControlRecord;
 
 use crate::error::{OperationError, Result};

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use tidelog_archive::ArchiveError;
 use tidelog_engine::encryption::KeyError;
 use tidelog_engine::offline::OfflineError;
+use tidelog_messages::protocol::RequestError;
 use tidelog_state::archived::UnknownCheckpoint;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::RequestError;
 
 pub(crate) type Result<T, E = OperationError> = std::result::Result<T, E>;
 

@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use tidelog_engine::storage::Storage;
+use tidelog_messages::protocol::{ErrorCode, ErrorReply, OffsetSpec};
 use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ErrorCode, ErrorReply, OffsetSpec};
 
 use crate::Progress;
 use crate::client::AdminClient;

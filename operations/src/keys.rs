@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+pub use tidelog_messages::protocol::KeyStatus;
+use tidelog_messages::protocol::{ErrorReply, KeyAnswer, KeyRequest, as_cause};
 use tidelog_wire::keys::MasterKeyId;
-pub use tidelog_wire::protocol::KeyStatus;
-use tidelog_wire::protocol::{ErrorReply, KeyAnswer, KeyRequest, as_cause};
 
 use crate::Progress;
 use crate::client::AdminClient;

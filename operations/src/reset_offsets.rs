@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     ConsumerRequest, ErrorReply, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request,
 };
+use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
 use crate::client::AdminClient;
 use crate::concurrently::each;
@@ -204,11 +204,11 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
-    use tidelog_node::runtime::{SystemClock, TokioExecutor};
-    use tidelog_wire::ids::NodeId;
-    use tidelog_wire::protocol::{
+    use tidelog_messages::protocol::{
         Answer, Cluster, PendingAnswer, QueueAnswer, RequestError, RequestErrorKind,
     };
+    use tidelog_node::runtime::{SystemClock, TokioExecutor};
+    use tidelog_wire::ids::NodeId;
 
     use super::*;
 

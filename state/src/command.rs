@@ -23,12 +23,12 @@ mod tests;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use tidelog_engine::seeded;
+use tidelog_messages::access::Principal;
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_tls::scram::ScramHash;
-use tidelog_wire::access::Principal;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
-use tidelog_wire::protocol::IdempotencyKey;
 use tidelog_wire::{encode_enum, encode_newtype};
 
 use crate::groups::ConsumerCommand;

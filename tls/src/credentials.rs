@@ -12,9 +12,8 @@ use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tidelog_wire::certificates::{OwnCertificate, PeerCertificate};
+use tidelog_wire::certificates::{CertificatePurpose, OwnCertificate, PeerCertificate};
 use tidelog_wire::ids::{CertificateId, ClusterId, TimestampMs};
-use tidelog_wire::protocol::CertificatePurpose;
 use tokio::sync::watch;
 use webpki::EndEntityCert;
 use x509_parser::asn1_rs::Tag;

@@ -12,7 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 use tidelog_wire::address::Host;
 use tidelog_wire::ids::TimestampMs;
 

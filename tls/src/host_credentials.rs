@@ -20,11 +20,10 @@ use rustls::{
     CertificateError, ConfigBuilder, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
     SignatureScheme, WantsVerifier,
 };
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 use tidelog_wire::address::Host;
-use tidelog_wire::certificates::{OwnCertificate, PeerCertificate};
+use tidelog_wire::certificates::{CertificatePurpose, OwnCertificate, PeerCertificate};
 use tidelog_wire::ids::{CertificateId, TimestampMs};
-use tidelog_wire::protocol::CertificatePurpose;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;

@@ -27,7 +27,7 @@ use std::num::NonZeroU32;
 
 use ring::{digest, hmac, pbkdf2};
 use subtle::ConstantTimeEq as _;
-use tidelog_wire::access::{PasswordKeys, UserKeys};
+use tidelog_messages::access::{PasswordKeys, UserKeys};
 use tidelog_wire::ids::ClusterId;
 
 /// Bytes of a salt that depend on the user.

@@ -36,7 +36,7 @@ mod tokens;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use tidelog_wire::protocol::Level;
+use tidelog_messages::protocol::Level;
 
 use crate::error::{CliError, Result};
 use crate::files;

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use tidelog_client::{ClientError, Level};
 use tidelog_engine::offline::OfflineError;
 use tidelog_engine::offline::repair::RepairError;
+use tidelog_messages::access::RuleKey;
+use tidelog_messages::protocol::as_cause;
 use tidelog_node::unsafe_recovery::RecoverError;
 use tidelog_operations::OperationError;
-use tidelog_wire::access::RuleKey;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tidelog_wire::keys::MasterKeyId;
-use tidelog_wire::protocol::as_cause;
 
 use crate::commands::produce::input::InputError;
 
@@ -262,7 +262,7 @@ pub enum CliError {
     #[error("E3271 there is no user `{name}`: `tidelog user list` shows all")]
     NoUser { name: String },
     #[error(transparent)]
-    Token(#[from] tidelog_wire::protocol::TokenError),
+    Token(#[from] tidelog_messages::protocol::TokenError),
     #[error(
         "E2740 cannot read a token: name a text file that has it, or send it to standard input; it is never an argument"
     )]

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, ClientOptions, Profile};
+use tidelog_messages::protocol::{ErrorReply, NodeStatus};
 use tidelog_node::runtime::{SystemClock, TokioExecutor};
 use tidelog_operations::AdminClient;
 use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::{ClusterId, NodeId};
-use tidelog_wire::protocol::{ErrorReply, NodeStatus};
 use tokio::task::JoinHandle;
 
 use crate::error::{CliError, Result};

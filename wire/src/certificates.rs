@@ -13,7 +13,6 @@ use serde::Serialize;
 
 use crate::encode_struct;
 use crate::ids::{CertificateId, NodeId, TimestampMs};
-use crate::protocol::CertificatePurpose;
 
 /// Most revoked certificates of a cluster. One answer of the native protocol has space for all of them.
 pub const REVOCATIONS_MAX: u32 = 10_000;
@@ -24,6 +23,19 @@ pub const CLIENTS_LISTED_MAX: usize = 10_000;
 
 /// The revoked certificates.
 pub type Revocations = BTreeMap<CertificateId, Revocation>;
+
+/// Who checks a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CertificatePurpose {
+    /// Other nodes and native clients.
+    Node,
+    /// Kafka clients.
+    Kafka,
+    /// Browsers and other clients of the admin API.
+    Admin,
+}
 
 /// When and why a certificate was revoked. Only for people: it decides nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

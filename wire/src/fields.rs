@@ -18,6 +18,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -330,6 +331,24 @@ impl Field for String {
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         from.text(field, TEXT_BYTES_MAX)
+    }
+}
+
+/// The version of IP (1 byte), then the address in network order.
+impl Field for IpAddr {
+    fn write(&self, out: &mut FieldWriter) {
+        match self {
+            Self::V4(address) => out.put(&4_u8).put(&address.octets()),
+            Self::V6(address) => out.put(&6_u8).put(&address.octets()),
+        };
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        match from.get::<u8>(field)? {
+            4 => from.get::<[u8; 4]>(field).map(Self::from),
+            6 => from.get::<[u8; 16]>(field).map(Self::from),
+            _ => Err(MalformedField { field, problem: "unknown" }),
+        }
     }
 }
 

@@ -29,7 +29,8 @@ const PACKAGERS: [Tool; 2] =
 /// The folder of the packages, below the target directory.
 pub(crate) const PACKAGES: &str = "packages";
 /// The crates that users put into their programs, and those that these need.
-const EMBEDDABLE: [&str; 4] = ["tidelog-wire", "tidelog-engine", "tidelog-tls", "tidelog-client"];
+const EMBEDDABLE: [&str; 5] =
+    ["tidelog-wire", "tidelog-messages", "tidelog-engine", "tidelog-tls", "tidelog-client"];
 /// The other workspaces that depend on our crates. Only longer checks build them.
 const DEPENDENTS: [&str; 2] = ["fuzz/Cargo.toml", "testing/system/queues/load/Cargo.toml"];
 

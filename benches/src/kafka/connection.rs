@@ -9,13 +9,13 @@ use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use tidelog_wire::batch::{Batch, ProducerStamp};
-use tidelog_wire::ids::ProducerId;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchTopic, InitProducerIdRequest, PartitionData,
     PartitionProduceData, ProduceRequest, Request, Response, TopicProduceData, decode_response,
     encode_request_parts, frame_bytes,
 };
+use tidelog_wire::batch::{Batch, ProducerStamp};
+use tidelog_wire::ids::ProducerId;
 
 /// Versions that widespread clients use: without topic ids, and without compact lengths.
 const PRODUCE_VERSION: i16 = 7;

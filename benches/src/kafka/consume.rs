@@ -8,9 +8,9 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 use anyhow::{Context as _, Result};
 use tidelog_client::{ConsumerOptions, Start};
+use tidelog_messages::kafka::FetchPartition;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::kafka::FetchPartition;
 use tidelog_wire::limits::{KIB, MIB};
 use tidelog_wire::records::Records;
 

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use tidelog_wire::quotas::{CLIENT_ID_BYTES_MAX, Direction, Entity, Name, Quotas};
+use tidelog_messages::quotas::{CLIENT_ID_BYTES_MAX, Direction, Entity, Name, Quotas};
 use tokio::sync::Notify;
 
 use crate::mutex::Mutex;
@@ -224,7 +224,7 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::quotas::Rates;
+    use tidelog_messages::quotas::Rates;
 
     use super::*;
 

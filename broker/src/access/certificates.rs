@@ -13,17 +13,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{AccessRequest, Answer, Request};
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::access::AccessChange;
 use tidelog_state::cluster::Want;
 use tidelog_state::machine::Catalogue;
 use tidelog_tls::{Credentials, HostCredentials, TlsError};
-use tidelog_wire::access::Operation;
 use tidelog_wire::certificates::{
-    CLIENTS_LISTED_MAX, CertificateStatus, NOTE_BYTES_MAX, PeerCertificate, Revocation,
+    CLIENTS_LISTED_MAX, CertificatePurpose, CertificateStatus, NOTE_BYTES_MAX, PeerCertificate, Revocation,
 };
 use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId, TimestampMs};
-use tidelog_wire::protocol::{AccessRequest, Answer, CertificatePurpose, Request};
 
 use super::Access;
 use crate::error::{BrokerError, invalid_request, not_ready};

@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tidelog_wire::access::Principal;
-use tidelog_wire::ids::LogId;
-use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::Principal;
+use tidelog_messages::protocol::{
     Answer, BrowsedRecord, ErrorReply, Request, ScanItem, SearchAnswer, SearchRequest,
 };
-use tidelog_wire::quotas::{ANONYMOUS, Direction};
+use tidelog_messages::quotas::{ANONYMOUS, Direction};
+use tidelog_wire::ids::LogId;
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::buckets::Bucket;
 use super::{Access, Shared};

@@ -11,9 +11,9 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tidelog_messages::access::{Operation, Principal, ROLES_MAX};
+use tidelog_messages::protocol::{Answer, TokenError, TokenLogin};
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::access::{Operation, Principal, ROLES_MAX};
-use tidelog_wire::protocol::{Answer, TokenError, TokenLogin};
 
 use super::Access;
 use crate::effects::Later;

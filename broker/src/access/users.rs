@@ -7,6 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidelog_messages::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
+use tidelog_messages::protocol::{AccessRequest, Answer, ArchivedAccess};
+use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 use tidelog_node::keys::KeysError;
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
@@ -14,9 +17,6 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Refusal;
 use tidelog_state::versions::{DENIALS_VERSION, GENESIS_VERSION};
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
-use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
-use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess};
-use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
 use super::Access;
 use super::certificates::check_note;

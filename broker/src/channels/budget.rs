@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_state::channels::Channel;
-use tidelog_wire::access::{Operation, ResourceKind};
 
 use super::Channels;
 use crate::error::{BrokerError, invalid_request};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tidelog_consensus::core::GroupStatus;
 use tidelog_engine::seeded;
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{self, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::LogMode;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition, Term,
 };

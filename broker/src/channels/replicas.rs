@@ -3,15 +3,15 @@
 //! The change is one entry of the meta group. The cluster then splits groups and moves replicas by itself. Meanwhile the
 //! channel is under-replicated, which no tenant may cause alone. So the change needs a permission for the cluster, as in Kafka.
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::ReplicaProgress;
 use tidelog_node::placement;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::channels::{Channel, ChannelChange};
 use tidelog_state::cluster::{GroupPlacement, Replication};
 use tidelog_state::command::{MetaCommand, items};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::Generation;
-use tidelog_wire::protocol::ReplicaProgress;
 
 use super::Channels;
 use super::settings::{existing, majority};

@@ -10,11 +10,11 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_messages::access::Operation;
 use tidelog_state::channels::settings::{Setting, Settings, Support, Value, ValueType};
 use tidelog_state::channels::{AUTO_COPIES, Channel, ChannelChange};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Generation, LogId};
 
 use super::Channels;

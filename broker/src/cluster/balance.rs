@@ -10,17 +10,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    Answer, BalancePlan, BalanceSettings, BalanceState, FindingKind, Health, NodeLoad, PlannedMove,
+};
 use tidelog_node::placement::{self, Move, MoveKind};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::cluster::{BalanceChange, NodeState};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    Answer, BalancePlan, BalanceSettings, BalanceState, FindingKind, Health, NodeLoad, PlannedMove,
-};
 
 use super::ClusterAdmin;
 use crate::error::{BrokerError, invalid_request};

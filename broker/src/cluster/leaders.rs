@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::Request;
 use tidelog_node::placement;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::Request;
 
 use super::ClusterAdmin;
 use crate::error::{BrokerError, invalid_request};

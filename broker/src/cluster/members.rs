@@ -5,10 +5,10 @@
 //! broker refuses an unsafe change before it proposes anything, because only this node knows which
 //! nodes are connected.
 
+use tidelog_messages::access::Operation;
 use tidelog_node::placement;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::outcome::{Outcome, Refusal};
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::zones::is_zone_name;
 

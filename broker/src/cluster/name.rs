@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use tidelog_messages::access::Operation;
 use tidelog_state::command::MetaCommand;
-use tidelog_wire::access::Operation;
 use tidelog_wire::cluster_name::ClusterName;
 
 use super::ClusterAdmin;

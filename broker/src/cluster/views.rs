@@ -1,6 +1,6 @@
 //! Views of nodes, groups and channels: one type for each, shared by all front-ends.
 //!
-//! The views are the types of [`tidelog_wire::protocol`]: the native protocol sends them as they
+//! The views are the types of [`tidelog_messages::protocol`]: the native protocol sends them as they
 //! are, admin HTTP as JSON.
 //!
 //! | about | view | made from |
@@ -19,19 +19,19 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_consensus::core::{GroupStatus, Role};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
+    ChannelInfo, ChannelState, ClusterInfo, DamagedRange, DiskInfo, GroupInfo, LogInfo, MemberGroup,
+    MemberNode, MetadataInfo, NodeInfo, NodeState, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
+    RemovedInfo, ReplicaRole, Want, WantedReplica,
+};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::settings::{RETENTION, Setting};
 use tidelog_state::channels::{self, Channel};
 use tidelog_state::cluster::{self, GroupPlacement, Node, NodeRecord};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, LogId, NodeId};
-use tidelog_wire::protocol::{
-    ChannelInfo, ChannelState, ClusterInfo, DamagedRange, DiskInfo, GroupInfo, LogInfo, MemberGroup,
-    MemberNode, MetadataInfo, NodeInfo, NodeState, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
-    RemovedInfo, ReplicaRole, Want, WantedReplica,
-};
 
 use super::ClusterAdmin;
 use crate::context::CURRENT_MAX;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::MirrorChange;
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::EventKind;
 
 use super::Context;
 use crate::effects::Deadline;

@@ -12,9 +12,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
+use tidelog_messages::protocol::{ClientConnection, ClientProtocol};
 use tidelog_wire::ids::{Generation, NodeId, TimestampMs};
-use tidelog_wire::protocol::{ClientConnection, ClientProtocol};
 
 use super::{Context, Shared};
 use crate::mutex::Mutex;

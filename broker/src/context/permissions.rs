@@ -30,9 +30,9 @@ use std::sync::Arc;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
+use tidelog_messages::access::{Attributes, Effect, Operation, Principal, Resource, ResourceKind, Roles};
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Attributes, Effect, Operation, Principal, Resource, ResourceKind, Roles};
 use tidelog_wire::ids::{CertificateId, GroupId, LogId};
 
 use super::Context;

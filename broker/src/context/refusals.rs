@@ -1,7 +1,7 @@
 //! Logs refused requests with their client and resource, at a limited rate (`super::throttle`).
 
+use tidelog_messages::access::Operation;
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::access::Operation;
 
 use super::Context;
 

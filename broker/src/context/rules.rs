@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
+use tidelog_messages::access::{Attributes, Effect, Operation, Principal, ResourceKind, Roles};
 use tidelog_state::access::Acls;
-use tidelog_wire::access::{Attributes, Effect, Operation, Principal, ResourceKind, Roles};
 
 use crate::mutex::Mutex;
 
@@ -151,7 +151,7 @@ mod tests {
     use std::time::Duration;
 
     use proptest::prelude::*;
-    use tidelog_wire::access::{Resource, RuleKey};
+    use tidelog_messages::access::{Resource, RuleKey};
 
     use super::*;
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 
 use crate::mutex::Mutex;
 

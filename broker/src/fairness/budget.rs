@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::access::Principal;
 use tidelog_node::runtime::Clock;
-use tidelog_wire::access::Principal;
 
 use crate::mutex::Mutex;
 

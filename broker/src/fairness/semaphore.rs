@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::mutex::Mutex;

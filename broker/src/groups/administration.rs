@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
+    DescribedGroup, DescribedGroupMember, ErrorCode, ListedGroup, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId};
-use tidelog_wire::kafka::{
-    DescribedGroup, DescribedGroupMember, ErrorCode, ListedGroup, OffsetDeleteRequest, OffsetDeleteResponse,
-    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
-};
-use tidelog_wire::protocol::EventKind;
 
 use super::coordinator::{Located, Missing};
 use super::group::{CLASSIC, CONSUMER, Group};

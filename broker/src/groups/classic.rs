@@ -26,9 +26,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::seeded;
+use tidelog_messages::kafka::{ErrorCode, JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::kafka::{ErrorCode, JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 
 use super::member::{MEMBER_BYTES, Member};
 use super::messages::{Answers, Join, Reply, Sender, Sync, Ticket, not_joined, not_synced};

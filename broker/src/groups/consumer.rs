@@ -23,10 +23,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::ErrorCode;
 
 use super::messages::{Heard, Heartbeat, Sender};
 use super::patterns::Pattern;

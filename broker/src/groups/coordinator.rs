@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_engine::seeded;
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_node::runtime::{Confirmation, NodeHandle, Pace};
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::groups::{
@@ -23,7 +24,6 @@ use tidelog_state::groups::{
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, Term};
-use tidelog_wire::kafka::ErrorCode;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::ConsumerGroups;

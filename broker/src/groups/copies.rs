@@ -5,12 +5,12 @@
 //!
 //! Not here: when an offset may be copied (`tidelog-mirror`).
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::ErrorCode;
+use tidelog_messages::protocol::Commit;
 use tidelog_state::groups::{CommittedOffset, ConsumerCommand, ConsumerGroup, ConsumerOffset};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::ErrorCode;
-use tidelog_wire::protocol::Commit;
 
 use super::coordinator::Missing;
 use super::{ConsumerGroups, offsets, positions};

@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, MalformedField};
 use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::ErrorCode;
 
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerProtocolGroup;

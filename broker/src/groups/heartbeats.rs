@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_state::channels::{CHANNELS_MAX, Channel};
-use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
-use tidelog_wire::fields::TEXT_BYTES_MAX;
-use tidelog_wire::ids::{Generation, LogId, Partition};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribedConsumer,
     DescribedConsumerGroup, ErrorCode, NamedAssignment, NamedTopicPartitions, TopicPartitions,
 };
+use tidelog_state::channels::{CHANNELS_MAX, Channel};
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::fields::TEXT_BYTES_MAX;
+use tidelog_wire::ids::{Generation, LogId, Partition};
 
 use super::consumer::ConsumerProtocolGroup;
 use super::consumer::assignors::Assignor;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::kafka::{ErrorCode, JoinGroupResponse, SyncGroupResponse};
 use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::{ErrorCode, JoinGroupResponse, SyncGroupResponse};
 
 use super::consumer::assignors::Assignor;
 use super::patterns::Pattern;

@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_engine::seeded;
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
+    ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic,
+};
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::groups::{
     CommittedOffset, ConsumerCommand, ConsumerGroup, ConsumerOffset, METADATA_BYTES_MAX,
 };
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId};
-use tidelog_wire::kafka::{
-    ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequestGroup,
-    OffsetFetchRequestTopic, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
-    OffsetFetchResponseTopic,
-};
-use tidelog_wire::protocol::EventKind;
 
 use super::coordinator::{Located, Missing};
 use super::group::Group;

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regex_lite::{Regex, RegexBuilder};
+use tidelog_messages::access::{Attributes, Operation, Principal, ResourceKind};
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::channels::ChannelState;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Attributes, Operation, Principal, ResourceKind};
-use tidelog_wire::kafka::ErrorCode;
 
 use crate::context::rules::OwnRules;
 use crate::effects::Effects;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_messages::kafka::ErrorCode;
+use tidelog_messages::protocol::{CoordinatedGroups, GroupLag, ReadPosition};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::kafka::ErrorCode;
-use tidelog_wire::protocol::{CoordinatedGroups, GroupLag, ReadPosition};
 
 use super::administration::members;
 use super::tools::assigned;

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::kafka::ErrorCode;
 
 use super::ConsumerGroups;
 use super::coordinator::{Coordinator, Located, Missing};

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_engine::seeded;
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::{ALL_MEMBERSHIP_BYTES_MAX, MEMBERSHIP_BYTES_MAX, Membership, MembershipChange};
-use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 
 use super::group::Group;

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
-use tidelog_state::cluster::events::{listed, quoted};
-use tidelog_state::groups::{CommittedOffset, ConsumerGroup, ConsumerOffset, METADATA_BYTES_MAX};
-use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::fields::TEXT_BYTES_MAX;
-use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
-use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
+use tidelog_messages::protocol::{
     Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
     ConsumerRequest, DELETIONS_PER_REQUEST_MAX, EventKind, MirrorAnswer, OFFSETS_PER_REQUEST_MAX,
 };
+use tidelog_state::cluster::events::{listed, quoted};
+use tidelog_state::groups::{CommittedOffset, ConsumerGroup, ConsumerOffset, METADATA_BYTES_MAX};
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::fields::TEXT_BYTES_MAX;
+use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
 
 use super::administration::members;
 use super::coordinator::Missing;

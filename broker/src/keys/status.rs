@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    Answer, DeletedChannel, KeyAnswer, KeyRequest, KeyStatus, MasterKeyUse, PlainChannel, PlainRange, Request,
+};
 use tidelog_node::runtime::{ArchivedKeys, NodeHandle};
 use tidelog_state::channels::Channel;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::keys::MasterKeyId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    Answer, DeletedChannel, KeyAnswer, KeyRequest, KeyStatus, MasterKeyUse, PlainChannel, PlainRange, Request,
-};
 use tokio::sync::oneshot;
 
 use super::{Keys, REPORTS_MAX, awaited};

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{EVENTS_PER_ANSWER_MAX, EventPage, EventsRequest};
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::command::MetaCommand;
-use tidelog_wire::access::Operation;
-use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventPage, EventsRequest};
 
 use super::Monitoring;
 use crate::error::{BrokerError, not_ready};

@@ -28,13 +28,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_node::runtime::{Confirmation, NodeHandle};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
     Answer, BalanceConcerns, EventKind, FindingKind, Health, HealthRequest, KeyAnswer, KeyProblems,
     KeyRequest, Level, NodeReport, OpenRecords, Request, TransactionAnswer, TransactionRequest, UsageRequest,
 };
+use tidelog_node::runtime::{Confirmation, NodeHandle};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 
 use super::Monitoring;
 use crate::effects::Effects;

@@ -34,8 +34,8 @@ mod unread;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRequest};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRequest};
 
 use super::{Monitoring, Shared};
 use crate::effects::Effects;

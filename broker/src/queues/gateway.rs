@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ErrorReply, FailureReport, QueueAnswer,
+    QueueRequest, Request, Retry, TakeRequest, Taken, TakenLog,
+};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, Partition, QueueId};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::murmur2::murmur2;
-use tidelog_wire::protocol::{
-    AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ErrorReply, FailureReport, QueueAnswer,
-    QueueRequest, Request, Retry, TakeRequest, Taken, TakenLog,
-};
 use tidelog_wire::records::{Record, Records};
 
 use super::WorkQueues;

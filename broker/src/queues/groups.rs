@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::ListedGroup;
+use tidelog_messages::protocol::{
+    Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
+    Request, Retry, SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause,
+};
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::cluster::events::{listed, quoted};
 use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::ShareChange;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
-use tidelog_wire::kafka::ListedGroup;
-use tidelog_wire::protocol::{
-    Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
-    Request, Retry, SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause,
-};
 
 use super::WorkQueues;
 use super::requests::{active, queue_of, settings_of};

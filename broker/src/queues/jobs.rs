@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use tidelog_messages::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_state::queues::{DeadLetter, Holder};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tokio::sync::oneshot;
 
 use super::ahead::Pass;

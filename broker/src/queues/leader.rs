@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::quoted;
@@ -32,7 +33,6 @@ use tidelog_state::queues::{
     SharedQueues,
 };
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
 
 use super::ahead::{AHEAD_BYTES_MAX, Ahead};

@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{
+    Assignment, DescribedShareMember, NamedTopicPartitions, ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse, TopicPartitions,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{Channel, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::GROUP_SUBSCRIPTIONS_MAX;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, GroupId, Term};
-use tidelog_wire::kafka::{
-    Assignment, DescribedShareMember, NamedTopicPartitions, ShareGroupHeartbeatRequest,
-    ShareGroupHeartbeatResponse, TopicPartitions,
-};
 use tidelog_wire::lengths::wide;
 
 use super::WorkQueues;

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::Acquired;
 use tidelog_state::queues::{Holder, Unfinished};
 use tidelog_wire::batch::{AnyBatch, HEADER_BYTES};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::FETCH_BYTES_MAX;
-use tidelog_wire::protocol::Acquired;
 use tidelog_wire::records::{EncodedRecord, with_records};
 
 /// What a request may lock in one log.

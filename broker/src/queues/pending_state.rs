@@ -14,12 +14,14 @@ use std::time::Duration;
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::{
+    AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled,
+};
 use tidelog_state::queues::{
     CHANGED_MAX, DeadLetter, Due, Failure, FilterHistory, Holder, Letter, NEVER, Outbox, Progress, Queue,
     QueueChange, Queues, REPORT_WEIGHT, REPORTS_MAX, RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
 };
 use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_wire::records::EncodedRecord;
 
 use super::delays::Delays;

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
+    AcknowledgeType, Acknowledgement, FailureReport, QUEUE_RECORDS_PER_REQUEST_MAX,
+};
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::QueueKey;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LogId, QueueId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    AcknowledgeType, Acknowledgement, FailureReport, QUEUE_RECORDS_PER_REQUEST_MAX,
-};
 use tokio::sync::oneshot;
 
 use super::jobs::{Acknowledging, Answering, Job};

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use tidelog_messages::access::Principal;
+use tidelog_messages::protocol::SettingInfo;
 use tidelog_state::channels::check_name;
 use tidelog_state::queues::Filter;
 pub(crate) use tidelog_state::queues::{COPIES, DEAD_LETTERS};
-use tidelog_wire::access::Principal;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
-use tidelog_wire::protocol::SettingInfo;
 
 use crate::error::{BrokerError, invalid_request};
 use crate::records::committed::Isolation;

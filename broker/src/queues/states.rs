@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::protocol::{QueueInfo, StuckCause};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{FILTERS_MAX, NEVER, Queue, QueueKey, Queues};
 use tidelog_wire::ids::{Generation, GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{QueueInfo, StuckCause};
 
 use super::WorkQueues;
 use super::requests::tenant_of;

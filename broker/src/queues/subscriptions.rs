@@ -11,6 +11,10 @@ use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
+    Answer, EventKind, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
+};
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
 use tidelog_state::machine::Catalogue;
@@ -18,13 +22,9 @@ use tidelog_state::outcome::Outcome;
 use tidelog_state::queues::{
     Opening, Progress, Queue, QueueChange, QueueCommand, QueueKey, QueueRefusal, ShareChange, goal_sum,
 };
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    Answer, EventKind, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
-};
 
 use super::requests::{active, settings_of, tenant_of};
 use super::settings::{ShareSettings, Start};

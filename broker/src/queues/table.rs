@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::protocol::StuckCause;
 use tidelog_state::command::Owner;
 use tidelog_state::queues::{Holder, QueueKey, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
 use tidelog_wire::ids::{Generation, Offset, QueueId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::MIB;
-use tidelog_wire::protocol::StuckCause;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch};
 
 use super::jobs::Job;

@@ -19,16 +19,16 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tidelog_engine::log::LogReader;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    AcknowledgeType, Acknowledgements, QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, Taken, TakenLog,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{Holder, NEVER, Queue, QueueKey, Queues, RecordState, Unfinished};
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::FETCH_BYTES_MAX;
-use tidelog_wire::protocol::{
-    AcknowledgeType, Acknowledgements, QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, Taken, TakenLog,
-};
 use tokio::sync::{Notify, watch};
 
 use super::jobs::Job;

@@ -9,9 +9,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::log::LogReader;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
-use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 
 use super::Records;
 use super::fetch::{CACHE_WAIT, Gathering, Part};

@@ -3,11 +3,11 @@
 //! The records of a page share [`VALUE_BYTES_MAX`] equally, and keys and headers get a quarter of that each. So large
 //! records never shorten a page, and the answer stays below 2 MiB.
 
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
     BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, OffsetSpec, RecordFilter, Scan, ScanItem,
 };
+use tidelog_wire::ids::{LogId, Offset};
 
 use super::Records;
 use super::committed::Isolation;

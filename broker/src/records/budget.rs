@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::Principal;
 use tidelog_node::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
 use tidelog_state::machine::{OWNED_PRODUCERS_MAX, TableSizes};
-use tidelog_wire::access::Principal;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::KIB;

@@ -16,15 +16,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{AppendedPart, ErrorCode, ErrorReply, IdempotencyKey, Retry};
 use tidelog_state::machine::Catalogue;
 use tidelog_tls::scram::ScramHash;
-use tidelog_wire::access::Operation;
 use tidelog_wire::batch::{Codec, HEADER_BYTES};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::protocol::{AppendedPart, ErrorCode, ErrorReply, IdempotencyKey, Retry};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -294,7 +294,7 @@ fn summed_up(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::protocol::NewChannel;
+    use tidelog_messages::protocol::NewChannel;
 
     use super::*;
     use crate::test_node::TestNode;

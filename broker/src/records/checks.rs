@@ -23,9 +23,9 @@
 
 use std::sync::Arc;
 
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_state::channels::settings::{EffectiveSettings, Setting};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;

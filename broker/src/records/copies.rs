@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::{Operation, Principal};
+use tidelog_messages::protocol::Traffic;
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::Fetched;
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::access::{Operation, Principal};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::KIB;
-use tidelog_wire::protocol::Traffic;
 
 use super::Records;
 use super::batches::refusal;

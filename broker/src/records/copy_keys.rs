@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::encryption::ChannelKey;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{Answer, CopyKeysRequest};
 use tidelog_wire::batch::{BatchLimits, StoredBatch, key_id};
 use tidelog_wire::ids::{Chain, LogId};
 use tidelog_wire::keys::{KeyId, MasterKeyId};
-use tidelog_wire::protocol::{Answer, CopyKeysRequest};
 
 use super::Records;
 use super::batches::{Checked, refusal};

@@ -15,13 +15,13 @@ use bytes::{BufMut as _, Bytes};
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::encryption::ChannelKey;
 use tidelog_engine::replica::RecordedBatch;
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_node::keys::{AppendKey, KeysError};
 use tidelog_state::transactions::Transaction;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits, HEADER_BYTES};
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::keys::{KeyId, Salt};
 use tidelog_wire::limits::{KIB, MIB};
-use tidelog_wire::protocol::IdempotencyKey;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Records;

@@ -27,15 +27,15 @@ use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_engine::seeded;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{FetchRequest, Traffic};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::logs::SharedMarks;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::LogMode;
-use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{FetchRequest, Traffic};
 use tokio::sync::Notify;
 
 use super::Records;
@@ -712,8 +712,8 @@ mod tests {
     use tidelog_engine::directory::{NewIdentity, Options};
     use tidelog_engine::replica::{Engine, LogConfig};
     use tidelog_engine::storage::sim_disk::SimDisk;
+    use tidelog_messages::protocol::NewChannel;
     use tidelog_wire::ids::{Incarnation, NodeId, Partition, TimestampMs};
-    use tidelog_wire::protocol::NewChannel;
 
     use super::*;
     use crate::test_node::{CLUSTER, TestNode};

@@ -1,7 +1,7 @@
 //! Lookups in the history of a log: records by time, and ends of leader epochs.
 
 use tidelog_engine::log::{LogReader, ReadError};
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
 
 use super::Records;

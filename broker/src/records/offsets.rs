@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::ReadError;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::OffsetSpec;
 
 use super::Records;
 use super::committed::Isolation;

@@ -21,11 +21,11 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_state::transactions::{Joined, Permit, TransactionRefusal};
-use tidelog_wire::access::Operation;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Generation, GroupId, LogId, ProducerEpoch};
-use tidelog_wire::protocol::IdempotencyKey;
 
 use super::batches::Checked;
 use super::budget::Progress;

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{Answer, IdempotencyKey, Request, Traffic};
 use tidelog_node::runtime::{Admission, NodeHandle, Proposals};
 use tidelog_state::command::Command;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::Permit;
 use tidelog_state::versions::{OWNERS_VERSION, expects_owners};
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{BatchHeader, plain_len};
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Answer, IdempotencyKey, Request, Traffic};
 
 use super::Records;
 use super::batches::Checked;
@@ -314,7 +314,7 @@ impl Records<'_> {
         Ok(handle.submit_all(&mut progress.admission, reservation, group, commands))
     }
 
-    /// Appends a batch of dead letters. See [`QueueRequest::WriteLetters`](tidelog_wire::protocol::QueueRequest).
+    /// Appends a batch of dead letters. See [`QueueRequest::WriteLetters`](tidelog_messages::protocol::QueueRequest).
     pub(crate) async fn write_letters(
         self,
         log: LogId,

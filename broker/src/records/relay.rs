@@ -13,14 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    Answer, AppendRequest, AppendedPart, ErrorReply, IdempotencyKey, Request, Retry,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Generation, LogId, NodeId, Partition};
-use tidelog_wire::protocol::{
-    Answer, AppendRequest, AppendedPart, ErrorReply, IdempotencyKey, Request, Retry,
-};
 
 use super::Records;
 use super::budget::Progress;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-pub use tidelog_wire::protocol::Decoded;
+pub use tidelog_messages::protocol::Decoded;
 
 use super::Records;
 

@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, NodeId};
-use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
     Answer, FOUND_RECORDS_MAX, Request, Scan, Scanned, Search, SearchAnswer, SearchPage, SearchRequest,
     Traffic, UnavailablePartitions, unexpected_answer,
 };
+use tidelog_wire::ids::{LogId, NodeId};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::Records;
 use crate::error::{BrokerError, invalid_request, not_ready};

@@ -1,7 +1,7 @@
 //! The sizes of logs on disk.
 
 use tidelog_engine::log::LogReader;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
 use tidelog_wire::ids::{LogId, Partition};
 
 use super::Records;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use tidelog_messages::protocol::Traffic;
 use tidelog_wire::ids::Generation;
-use tidelog_wire::protocol::Traffic;
 
 use crate::mutex::Mutex;
 

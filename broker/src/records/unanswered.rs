@@ -14,11 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::protocol::{Answer, Request};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::keys::KeyId;
-use tidelog_wire::protocol::{Answer, Request};
 
 use super::Records;
 use super::produce::{Acknowledged, Append};

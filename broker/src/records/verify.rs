@@ -4,9 +4,9 @@
 //! a time, however many clients ask, so that normal reads keep most of the disk's throughput.
 
 use tidelog_engine::log::Verified;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{BadRange, VerifiedPart};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{BadRange, VerifiedPart};
 
 use super::Records;
 use crate::error::{BrokerError, not_ready};

@@ -163,8 +163,8 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::NewChannel;
     use tidelog_wire::ids::Partition;
-    use tidelog_wire::protocol::NewChannel;
 
     use super::*;
     use crate::test_node::TestNode;

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_consensus::core::{GroupStatus, Role, SnapshotPhase};
+use tidelog_messages::access::Operation;
 use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
 
 use super::Records;

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
+    AccessRequest, Answer, BackupStep, ConsumerRequest, Request, TransactionRequest,
+};
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{Fetched, MirrorChange};
 use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, LogId, ProducerEpoch, TimestampMs};
-use tidelog_wire::protocol::{
-    AccessRequest, Answer, BackupStep, ConsumerRequest, Request, TransactionRequest,
-};
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;
@@ -199,7 +199,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied(
             "usage",
             SEE_CLUSTER,
-            &broker.monitoring().usage(tidelog_wire::protocol::UsageRequest::NodeChannels).await,
+            &broker.monitoring().usage(tidelog_messages::protocol::UsageRequest::NodeChannels).await,
         ),
         ("metadata", SEE, broker.cluster().metadata(None).unwrap().channels.is_empty()),
         ("channel_name_of", SEE, channels.channel_name_of(log).is_none()),
@@ -230,15 +230,15 @@ async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied(
             "backup_barrier",
             CHANGE_CLUSTER,
-            &of.backup_barrier(1, GROUP, tidelog_wire::protocol::BarrierStep::Hold).await,
+            &of.backup_barrier(1, GROUP, tidelog_messages::protocol::BarrierStep::Hold).await,
         ),
         denied("answer", SEE_GROUP, &broker.consumer_groups().answer(describe).await),
     ]
 }
 
-fn browse_request(log: LogId) -> tidelog_wire::protocol::BrowseRequest {
-    let from = tidelog_wire::protocol::BrowseFrom::Newest;
-    tidelog_wire::protocol::BrowseRequest { log, from, count: 1, search: None }
+fn browse_request(log: LogId) -> tidelog_messages::protocol::BrowseRequest {
+    let from = tidelog_messages::protocol::BrowseFrom::Newest;
+    tidelog_messages::protocol::BrowseRequest { log, from, count: 1, search: None }
 }
 
 fn backup_step() -> BackupStep {
@@ -521,7 +521,7 @@ async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
 async fn a_user_with_the_salt_of_another_program_is_restored_and_decides_no_salts() {
     let (_node, broker) = TestNode::start_with_broker().await;
     let keys = scram::ScramKeys::derive(ScramHash::Sha256, "sesame", &[7; 32], 4096.try_into().unwrap());
-    let keys = Box::new(tidelog_wire::access::UserKeys { sha256: Some(keys.into()), sha512: None });
+    let keys = Box::new(tidelog_messages::access::UserKeys { sha256: Some(keys.into()), sha512: None });
     change_access(&broker, AccessRequest::AddUser { name: "alice".to_owned(), keys }).await;
     assert_eq!(broker.access().answer(AccessRequest::SaltCluster).await, Ok(Answer::SaltCluster(CLUSTER_ID)));
     let keys = Box::new(scram::user_keys(CLUSTER_ID, "bob", "x"));

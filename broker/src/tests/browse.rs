@@ -1,8 +1,8 @@
 //! Pages of decoded records.
 
+use tidelog_messages::protocol::{BrowseFrom, BrowseRequest, Browsed};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::protocol::{BrowseFrom, BrowseRequest, Browsed};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::*;

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
-use tidelog_node::runtime::{Admission, Reservation};
-use tidelog_state::groups::METADATA_BYTES_MAX;
-use tidelog_state::transactions::PARTS_MAX;
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId, Partition};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ConsumerGroupHeartbeatRequest, ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, SyncGroupRequest,
     SyncGroupRequestAssignment,
 };
-use tidelog_wire::protocol::AccessRequest;
+use tidelog_messages::protocol::AccessRequest;
+use tidelog_node::runtime::{Admission, Reservation};
+use tidelog_state::groups::METADATA_BYTES_MAX;
+use tidelog_state::transactions::PARTS_MAX;
+use tidelog_wire::ids::{GroupId, LogId, Partition};
 
 use super::*;
 use crate::test_node::{acl, change_access, transactional_batch_of};

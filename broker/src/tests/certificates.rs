@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{AccessRequest, Forwarded, Request};
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
-use tidelog_wire::certificates::{CertificateStatus, OwnCertificate, Revocation};
+use tidelog_wire::certificates::{CertificatePurpose, CertificateStatus, OwnCertificate, Revocation};
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
-use tidelog_wire::protocol::{AccessRequest, CertificatePurpose, Forwarded, Request};
 
 use super::*;
 use crate::access::certificates::judge;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tidelog_messages::protocol::{AccessRequest, Answer, ArchivedAccess, BrowseFrom, BrowseRequest, Request};
+use tidelog_messages::quotas::{Entity, Rates};
 use tidelog_tls::scram::user_keys;
 use tidelog_wire::certificates::Revocation;
 use tidelog_wire::ids::{CertificateId, Chain, LogId, TimestampMs};
-use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess, BrowseFrom, BrowseRequest, Request};
-use tidelog_wire::quotas::{Entity, Rates};
 
 use super::*;
 use crate::test_node::{CLUSTER, acl, change_access, set_quota};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::protocol::{ChannelStart, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
-use tidelog_wire::protocol::{ChannelStart, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::Counted;

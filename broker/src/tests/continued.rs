@@ -1,7 +1,7 @@
 //! A channel that is deleted and created again: consumers of the old one skip nothing.
 
+use tidelog_messages::protocol::CreatedChannel;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::CreatedChannel;
 
 use super::*;
 
@@ -142,9 +142,9 @@ async fn a_consumer_within_restored_records_does_not_diverge() {
 /// Such a batch can hide records, or hold all committed readers back, and no transactional id owns it.
 #[tokio::test]
 async fn only_an_administrator_copies_batches_of_transactions() {
-    use tidelog_wire::access::Principal;
+    use tidelog_messages::access::Principal;
+    use tidelog_messages::protocol::AccessRequest;
     use tidelog_wire::ids::{Chain, ProducerEpoch, ProducerId, TimestampMs};
-    use tidelog_wire::protocol::AccessRequest;
     use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
     use crate::test_node::{acl, change_access};

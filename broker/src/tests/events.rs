@@ -1,6 +1,6 @@
 //! Events of clients, and losses.
 
-use tidelog_wire::protocol::{AccessRequest, ConsumerRequest, EventKind, EventsRequest};
+use tidelog_messages::protocol::{AccessRequest, ConsumerRequest, EventKind, EventsRequest};
 
 use super::*;
 use crate::test_node::{acl, change_access};

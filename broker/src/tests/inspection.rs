@@ -1,13 +1,13 @@
 //! What operators see of transactions, and their aborts.
 
+use tidelog_messages::protocol::{
+    AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,
+    Request, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
+};
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::transactions::{Permit, Transaction};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, RaftIndex, TimestampMs};
-use tidelog_wire::protocol::{
-    AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,
-    Request, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
-};
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;

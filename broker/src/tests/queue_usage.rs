@@ -1,12 +1,12 @@
 //! What the metrics and the verdict say about work queues.
 
-use tidelog_state::command::Command;
-use tidelog_state::queues::{Opening, QueueCommand};
-use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AcknowledgeType, Acknowledgement, Answer, DeadLetterAction, Finding, FindingKind, HealthRequest, Level,
     NextStep, Request, StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
 };
+use tidelog_state::command::Command;
+use tidelog_state::queues::{Opening, QueueCommand};
+use tidelog_wire::ids::{LogId, TimestampMs};
 
 use super::events::NEWEST;
 use super::usage::{append_before, samples};

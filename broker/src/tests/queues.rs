@@ -8,12 +8,12 @@ mod tenants;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, AcknowledgeType, Acknowledgement, Acknowledgements, DeadLetterAction, QueueInfo,
     QueueRequest, QueueStep, Reservation, Settled, UsageAnswer, UsageRequest,
 };
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
 use super::*;

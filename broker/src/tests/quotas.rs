@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidelog_wire::protocol::AccessRequest;
-use tidelog_wire::quotas::Rates;
+use tidelog_messages::protocol::AccessRequest;
+use tidelog_messages::quotas::Rates;
 
 use super::*;
 use crate::test_node::{TIMEOUT, acl, change_access, set_quota};

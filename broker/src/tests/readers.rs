@@ -1,6 +1,6 @@
 //! Who is connected, and who reads a channel.
 
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, CLIENTS_LISTED_MAX, ChannelReaders, ClientProtocol, ConnectionFilter, ConnectionList,
     ConsumerRequest, UsageAnswer, UsageRequest,
 };

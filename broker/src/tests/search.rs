@@ -1,11 +1,11 @@
 //! Searches over all partitions of a channel.
 
 use futures_util::future::BoxFuture;
-use tidelog_wire::batch::AnyBatch;
-use tidelog_wire::ids::Chain;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, FoundRecord, RecordFilter, Request, Search, SearchAnswer, SearchPage, SearchRequest, SearchStart,
 };
+use tidelog_wire::batch::AnyBatch;
+use tidelog_wire::ids::Chain;
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;

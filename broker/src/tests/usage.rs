@@ -1,12 +1,12 @@
 //! Sizes, rates and lags, and the page of metrics.
 
-use tidelog_state::command::Command;
-use tidelog_tls::{Authority, Credentials, HostAuthority, HostCredentials, PemFile};
-use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, ChannelUsage, ConsumerRequest, FindingKind, GroupLagDetail, GroupLags, UsageAnswer,
     UsageRequest,
 };
+use tidelog_state::command::Command;
+use tidelog_tls::{Authority, Credentials, HostAuthority, HostCredentials, PemFile};
+use tidelog_wire::ids::{LogId, TimestampMs};
 
 use super::*;
 use crate::test_node::{CLUSTER, acl, change_access};
@@ -214,7 +214,7 @@ async fn the_operators_page_lists_all_metrics_with_the_texts_of_the_code() {
     let (_node, broker) = TestNode::start_with_broker().await;
     attach_expiring_certificates(&broker);
     broker.counts().observe_request("native", "Produce", PROMPT);
-    broker.counts().observe_throttle(tidelog_wire::quotas::Direction::Produce, "enforced", PROMPT);
+    broker.counts().observe_throttle(tidelog_messages::quotas::Direction::Produce, "enforced", PROMPT);
     let row =
         |line: &String| line.split_once(' ').map(|(name, help)| format!("| `{name}` | {help} |")).unwrap();
     let expected: BTreeSet<String> = samples(&broker, "# HELP ").await.iter().map(row).collect();

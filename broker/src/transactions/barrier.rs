@@ -13,11 +13,11 @@
 
 use futures_util::future::try_join_all;
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::BarrierStep;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::transactions::{Phase, TransactionCommand};
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::BarrierStep;
 use tidelog_wire::records::TransactionEnd;
 
 use super::Transactions;

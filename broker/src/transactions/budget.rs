@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_state::transactions::{Joined, PARTS_MAX, TransactionRefusal, TransactionState};
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::lengths::wide;
 

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::command::Command;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::{TransactionCommand, TransactionRefusal};
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId, TimestampMs};
-use tidelog_wire::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX};
 use tidelog_wire::records::TransactionEnd;
 
 use super::Transactions;

@@ -11,16 +11,16 @@ use std::ops::Bound;
 
 use futures_util::future::try_join_all;
 use tidelog_consensus::core::{ProposeError, Role};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
+    Answer, EventKind, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo, TransactionRequest,
+    TransactionStatus, TransactionSummary,
+};
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::transactions::{Phase, TransactionCommand, TransactionRefusal, Transactional};
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, TimestampMs};
-use tidelog_wire::protocol::{
-    Answer, EventKind, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo, TransactionRequest,
-    TransactionStatus, TransactionSummary,
-};
 use tidelog_wire::records::TransactionEnd;
 
 use super::Transactions;

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::transactions::{
     EndRule, Joined, TRANSACTION_LOGS_MAX, TransactionCommand, TransactionRefusal,
 };
-use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch};
 use tidelog_wire::records::TransactionEnd;

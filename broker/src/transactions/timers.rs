@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::HOLD_MAX;
 use tidelog_state::transactions::{Phase, Transaction, TransactionCommand, TransactionState};
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::HOLD_MAX;
 use tidelog_wire::records::TransactionEnd;
 use tokio::sync::watch;
 

@@ -1,6 +1,6 @@
 //! The single requests of a backup. `tidelog backup` sends them in the right order.
 
-use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, Request};
+use tidelog_messages::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, Request};
 
 use super::{ask, unexpected};
 use crate::client::{Client, Target};

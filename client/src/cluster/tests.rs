@@ -1,5 +1,5 @@
+use tidelog_messages::protocol::ChannelState;
 use tidelog_wire::ids::{ChannelUuid, ClusterId, Generation, GroupId, Partition};
-use tidelog_wire::protocol::ChannelState;
 
 use super::*;
 use crate::tests::fake::FakeCluster;

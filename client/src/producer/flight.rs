@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use tidelog_messages::protocol::{AnswerFrame, Retry};
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::protocol::{AnswerFrame, Retry};
 use tidelog_wire::records::{BatchBuilder, BuildError, Pushed};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;

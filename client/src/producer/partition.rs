@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::protocol::{Answer, AnswerFrame, ErrorCode, ErrorReply, Request, Retry};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, ProducerId};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::protocol::{Answer, AnswerFrame, ErrorCode, ErrorReply, Request, Retry};
 use tidelog_wire::records::BatchBuilder;
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::RecvError;

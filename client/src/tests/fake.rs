@@ -13,10 +13,10 @@ use std::time::Duration;
 use super::forwarder::forwarder;
 use crate::{Profile, ProfileNode};
 use bytes::{Bytes, BytesMut};
+use tidelog_messages::protocol::*;
 use tidelog_tls::{Authority, Credentials, PemFile, PemPair, Protocol, server_config};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits};
 use tidelog_wire::ids::*;
-use tidelog_wire::protocol::*;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x7ea);

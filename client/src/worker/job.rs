@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::{TakeRequest, Taken, TakenLog};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
-use tidelog_wire::protocol::{TakeRequest, Taken, TakenLog};
 use tidelog_wire::records::{Record, Records};
 
 use crate::error::ClientError;
@@ -90,9 +90,9 @@ pub(super) fn jobs_of(
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::Acquired;
     use tidelog_wire::batch::Codec;
     use tidelog_wire::ids::{Generation, LeaderEpoch, Partition, TimestampMs};
-    use tidelog_wire::protocol::Acquired;
     use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
     use super::*;

@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{Generation, LogId, NodeId};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AcknowledgeType, Acknowledgements, Answer, ChannelInfo, ErrorCode, QUEUE_RECORDS_PER_REQUEST_MAX,
     QueueAnswer, QueueRequest, Request, Retry, TakeRequest,
 };
+use tidelog_wire::ids::{Generation, LogId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -18,9 +18,9 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tidelog_broker::{Broker, Later, Principal, Share};
-use tidelog_wire::access::Attributes;
+use tidelog_messages::access::Attributes;
+use tidelog_messages::protocol::ClientProtocol;
 use tidelog_wire::ids::{Generation, Incarnation};
-use tidelog_wire::protocol::ClientProtocol;
 
 use super::AdminState;
 use super::listener::Connection;

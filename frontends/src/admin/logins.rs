@@ -21,8 +21,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidelog_broker::{Broker, Hashing, Later, Principal, Random as _, SystemRandom};
+use tidelog_messages::protocol::{TokenError, TokenLogin};
 use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tidelog_wire::protocol::{TokenError, TokenLogin};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 

@@ -28,8 +28,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_broker::Broker;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     Answer, EventKind, EventPage, EventsRequest, Health, HealthRequest, Request, Sample, UsageAnswer,
     UsageRequest,
 };

@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::BrokerError;
+use tidelog_messages::protocol::{ErrorCode, ErrorReply, RequestError, Retry, TokenError, as_cause};
 use tidelog_operations::OperationError;
-use tidelog_wire::protocol::{ErrorCode, ErrorReply, RequestError, Retry, TokenError, as_cause};
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidelog_broker::test_node::TestNode;
+use tidelog_messages::protocol::NewChannel;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::NewChannel;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use tidelog_messages::access::Principal;
 use tidelog_node::runtime::WhenDiskFull;
-use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::NodeId;

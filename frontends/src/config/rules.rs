@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::NodeId;

@@ -27,7 +27,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, ClientInfo, Later, PARTITIONS_MAX};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, ApiVersionsResponse, DecodeError, ErrorCode, Request, RequestHeader, Response,
     SaslAuthenticateResponse, SaslHandshakeResponse, api_versions_response, decode_header, decode_request,
     encode_response_parts,

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use tidelog_broker::{Broker, BrokerError, ProposeError};
+use tidelog_messages::kafka::{LeaderIdAndEpoch, NodeEndpoint};
+use tidelog_messages::protocol::NodeInfo;
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::{LogId, NodeId};
-use tidelog_wire::kafka::{LeaderIdAndEpoch, NodeEndpoint};
-use tidelog_wire::protocol::NodeInfo;
 
 use super::connection::Client;
 use crate::listeners::{ByListener, ListenerName};
@@ -90,8 +90,8 @@ pub(super) fn controller(broker: &Broker, brokers: &[NodeEndpoint]) -> i32 {
 mod tests {
     use tidelog_broker::ChannelRef;
     use tidelog_broker::test_node::{GROUP, LIMITS, TestNode};
-    use tidelog_wire::access::Operation;
-    use tidelog_wire::protocol::NewChannel;
+    use tidelog_messages::access::Operation;
+    use tidelog_messages::protocol::NewChannel;
 
     use super::*;
 

@@ -37,9 +37,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::kafka::{ApiKey, ApiVersionsRequest, DecodeError};
+use tidelog_messages::protocol::{ClientProtocol, TokenLogin};
 use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
-use tidelog_wire::kafka::{ApiKey, ApiVersionsRequest, DecodeError};
-use tidelog_wire::protocol::{ClientProtocol, TokenLogin};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};

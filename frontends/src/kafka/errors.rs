@@ -6,9 +6,9 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "other errors have the code of `of_any`")]
 
-use tidelog_wire::access::ResourceKind;
-use tidelog_wire::kafka::ErrorCode;
-use tidelog_wire::protocol::{self, ErrorReply, Retry};
+use tidelog_messages::access::ResourceKind;
+use tidelog_messages::kafka::ErrorCode;
+use tidelog_messages::protocol::{self, ErrorReply, Retry};
 
 use tidelog_broker::{BrokerError, ProposeError, TransactionRefusal};
 

@@ -30,13 +30,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, Hashing, LoginKeys, Random as _, SystemRandom, Users};
-use tidelog_tls::scram::ScramKeys;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiVersionsRequest, ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
 };
+use tidelog_messages::protocol::TokenLogin;
+use tidelog_tls::scram::ScramKeys;
 use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
-use tidelog_wire::protocol::TokenLogin;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout_at};
 

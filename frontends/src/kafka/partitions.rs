@@ -1,8 +1,8 @@
 //! How requests name topics and partitions, and how responses encode offsets.
 
 use tidelog_broker::{ChannelRef, Isolation};
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_wire::ids::{ChannelUuid, LeaderEpoch};
-use tidelog_wire::kafka::ErrorCode;
 
 /// The channel that a request names: by id in new versions, by name in old ones.
 pub(super) const fn topic_ref(name: &str, id: ChannelUuid, by_id: bool) -> ChannelRef<'_> {

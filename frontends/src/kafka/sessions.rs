@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tidelog_broker::{Broker, Budget, Isolation, LogWatch, Share};
+use tidelog_messages::kafka::{ErrorCode, FetchPartition, FetchRequest, PartitionData};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
-use tidelog_wire::kafka::{ErrorCode, FetchPartition, FetchRequest, PartitionData};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
@@ -312,8 +312,8 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use tidelog_broker::test_node::{LIMITS, TestNode};
-    use tidelog_wire::access::Principal;
-    use tidelog_wire::kafka::FetchTopic;
+    use tidelog_messages::access::Principal;
+    use tidelog_messages::kafka::FetchTopic;
 
     use super::*;
 

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tidelog_broker::{Broker, BrokerError, Budget, Principal, Share, Worker};
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_wire::ids::ChannelUuid;
-use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 
 use super::errors::Refused;

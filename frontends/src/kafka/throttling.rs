@@ -19,8 +19,8 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use tidelog_broker::{Admitted, Meter};
-use tidelog_wire::kafka::{ApiKey, Batches, FetchRequest, ShareFetchRequest};
-use tidelog_wire::quotas::CLIENT_ID_BYTES_MAX;
+use tidelog_messages::kafka::{ApiKey, Batches, FetchRequest, ShareFetchRequest};
+use tidelog_messages::quotas::CLIENT_ID_BYTES_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -275,8 +275,8 @@ mod tests {
     use futures_util::FutureExt as _;
     use tidelog_broker::Principal;
     use tidelog_broker::test_node::{LIMITS, TestNode, set_quota};
-    use tidelog_wire::kafka::{ProduceRequest, Request, encode_request};
-    use tidelog_wire::quotas::{ANONYMOUS, Rates};
+    use tidelog_messages::kafka::{ProduceRequest, Request, encode_request};
+    use tidelog_messages::quotas::{ANONYMOUS, Rates};
 
     use super::*;
 

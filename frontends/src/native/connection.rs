@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt};
+use tidelog_messages::protocol::{
+    ClientProtocol, FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
+};
 use tidelog_tls::{Holder, Refusal};
 use tidelog_wire::ids::{CertificateId, Incarnation};
 use tidelog_wire::limits::TEXT_BYTES_MAX;
-use tidelog_wire::protocol::{
-    ClientProtocol, FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
-};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 

@@ -8,10 +8,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, ErrorCode, ErrorReply, FetchRequest, ProtocolError, QueueAnswer, QueueRequest, Request, Retry,
 };
+use tidelog_wire::ids::NodeId;
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;

@@ -21,7 +21,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
-use tidelog_wire::protocol::{Frame, FrameLimits, LENGTHS_BYTES, ProtocolError, RequestFrame, encode_answer};
+use tidelog_messages::protocol::{
+    Frame, FrameLimits, LENGTHS_BYTES, ProtocolError, RequestFrame, encode_answer,
+};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};

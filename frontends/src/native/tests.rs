@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
-use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelOptions, ErrorCode, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer,
     NewChannel, OffsetSpec, Request, Retry, encode_request,
 };
+use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
 
 use super::*;
 use tidelog_broker::Limits;

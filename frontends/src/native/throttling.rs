@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use tidelog_broker::{Admitted, Broker, BrokerError, Fetched, Isolation};
-use tidelog_wire::protocol::{Answer, ErrorReply, FetchRequest, OffsetSpec, Request, TakeRequest, Taken};
+use tidelog_messages::protocol::{Answer, ErrorReply, FetchRequest, OffsetSpec, Request, TakeRequest, Taken};
 use tokio::time::{Instant, timeout};
 
 use super::connection::Peer;

@@ -35,8 +35,8 @@ use tidelog_engine::directory::identity::{Identity, IdentityError};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{Storage, read_whole};
+use tidelog_messages::access::UserKeys;
 use tidelog_node::runtime::{FoundingPlan, GivenUp, Start};
-use tidelog_wire::access::UserKeys;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidelog_kafka_client::{Connection, Fault, Properties, Security};
+use tidelog_messages::kafka::{ApiKey, ApiVersion, Request, Response};
 use tidelog_mirror::source::{Link, SourceError, Sources, check_name};
-use tidelog_wire::kafka::{ApiKey, ApiVersion, Request, Response};
 
 /// The source shows this name in its logs, and can give it a quota.
 const CLIENT_ID: &str = "tidelog-mirror";

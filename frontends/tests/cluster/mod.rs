@@ -13,13 +13,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use reqwest::redirect::Policy;
 use rustix::process::{Signal, WaitId, WaitIdOptions, kill_process, waitid};
-use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
-use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
-use tidelog_wire::ids::{Chain, ClusterId, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelOptions, ChannelState, ErrorReply, FetchRequest, Frame, FrameLimits, Hello,
     HelloAnswer, MetadataInfo, NewChannel, NodeStatus, OffsetSpec, Request, Retry, encode_request,
 };
+use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
+use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
+use tidelog_wire::ids::{Chain, ClusterId, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 use tokio::process::{Child, Command};
 

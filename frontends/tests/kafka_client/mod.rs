@@ -5,7 +5,7 @@ pub(crate) mod share;
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
-use tidelog_wire::kafka::*;
+use tidelog_messages::kafka::*;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

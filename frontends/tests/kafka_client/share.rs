@@ -1,7 +1,7 @@
 //! A member of a share group that knows only the codec of the protocol.
 
+use tidelog_messages::kafka::*;
 use tidelog_wire::ids::ChannelUuid;
-use tidelog_wire::kafka::*;
 
 use super::{Client, ask};
 

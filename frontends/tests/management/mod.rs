@@ -1,7 +1,7 @@
 //! Kafka's tools manage a cluster through any of its nodes.
 
+use tidelog_messages::protocol;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol;
 
 use super::administration::{create, topic};
 use super::*;

@@ -1,7 +1,7 @@
 //! Bad and late requests. Each gets Kafka's error code, and changes no log.
 
+use tidelog_messages::kafka::{CreatePartitionsRequest, CreatePartitionsTopic};
 use tidelog_wire::ids::{Offset, ProducerEpoch};
-use tidelog_wire::kafka::{CreatePartitionsRequest, CreatePartitionsTopic};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
 use super::*;

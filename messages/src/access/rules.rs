@@ -13,10 +13,10 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use ipnet::IpNet;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::{encode_enum, encode_struct};
 
 use super::{InvalidAccess, Operation, Operations, Principal, Resource, covers};
-use crate::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use crate::{encode_enum, encode_struct};
 
 /// Most roles of one client.
 pub const ROLES_MAX: usize = 256;
@@ -112,24 +112,6 @@ impl fmt::Display for AddressRange {
         let Self { first, prefix_bits } = *self;
         let is_single = prefix_bits == IpNet::from(first).max_prefix_len();
         if is_single { write!(out, "{first}") } else { write!(out, "{first}/{prefix_bits}") }
-    }
-}
-
-/// The version of IP (1 byte), then the address in network order.
-impl Field for IpAddr {
-    fn write(&self, out: &mut FieldWriter) {
-        match self {
-            Self::V4(address) => out.put(&4_u8).put(&address.octets()),
-            Self::V6(address) => out.put(&6_u8).put(&address.octets()),
-        };
-    }
-
-    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        match from.get::<u8>(field)? {
-            4 => from.get::<[u8; 4]>(field).map(Self::from),
-            6 => from.get::<[u8; 16]>(field).map(Self::from),
-            _ => Err(MalformedField { field, problem: "unknown" }),
-        }
     }
 }
 

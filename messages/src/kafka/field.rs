@@ -1,13 +1,13 @@
 //! Encoding of each field type.
 
 use bytes::Bytes;
+use tidelog_wire::ids::ChannelUuid;
 
 use super::error::DecodeError;
 use super::error_code::ErrorCode;
 use super::messages::{Assignment, Batches, FloatBits, PartitionCursor, Secret};
 use super::reader::Reader;
 use super::writer::Writer;
-use crate::ids::ChannelUuid;
 
 /// A type that a field can have. The macro `messages!` implements it for structs.
 pub(super) trait Field: Sized {

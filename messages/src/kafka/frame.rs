@@ -36,7 +36,7 @@ pub struct RequestHeader {
 ///
 /// # Errors
 /// The number is negative or exceeds `max`. Close the connection. Use
-/// [`KAFKA_FRAME_BYTES_BEFORE_LOGIN`](crate::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN) until the client
+/// [`KAFKA_FRAME_BYTES_BEFORE_LOGIN`](tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN) until the client
 /// has authenticated itself.
 pub fn frame_bytes(prefix: [u8; 4], max: usize) -> Result<usize, DecodeError> {
     let found = i32::from_be_bytes(prefix);

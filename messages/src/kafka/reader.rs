@@ -1,9 +1,9 @@
 //! Reads the parts of a frame, and never allocates more than the frame justifies.
 
 use bytes::{Buf, Bytes};
+use tidelog_wire::limits::KAFKA_ELEMENTS_BYTES_MAX;
 
 use super::error::DecodeError;
-use crate::limits::KAFKA_ELEMENTS_BYTES_MAX;
 
 /// The unread rest of a frame.
 pub(super) struct Reader {

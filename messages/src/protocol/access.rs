@@ -1,12 +1,12 @@
 //! Requests about users, certificates, quotas, and the rules for access.
 
 use bincode::{Decode, Encode};
+use tidelog_wire::certificates::Revocation;
+use tidelog_wire::ids::CertificateId;
 
 use super::tokens::Token;
 use crate::access::{Acl, KeysChanges, UserKeys};
-use crate::certificates::Revocation;
 use crate::enum_table::enum_table;
-use crate::ids::CertificateId;
 use crate::quotas::{Entity, QuotaChange, Rates};
 
 /// A user, a rule, a revocation or a quota from an archive. Add new variants at the end only.
@@ -23,7 +23,7 @@ pub enum ArchivedAccess {
     Quota { entity: Entity, rates: Rates },
 }
 
-crate::encode_enum!(ArchivedAccess {
+tidelog_wire::encode_enum!(ArchivedAccess {
     1 = User { name, keys },
     2 = Rule(rule),
     3 = Revocation { id, revocation },
@@ -113,8 +113,8 @@ impl AccessRequest {
 pub(super) mod samples {
     use super::*;
     use crate::access::{KeysChange, Operation, PasswordKeys};
-    use crate::ids::ClusterId;
     use crate::protocol::Answer;
+    use tidelog_wire::ids::ClusterId;
 
     fn acl() -> Acl {
         Acl::allow(

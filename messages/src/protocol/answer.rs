@@ -2,6 +2,12 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::certificates::{CertificateStatus, Revocation};
+use tidelog_wire::ids::{
+    BootEpoch, CertificateId, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId,
+    Offset, ProducerId, RaftIndex, ReplicaId, Term, TimestampMs,
+};
+use tidelog_wire::keys::MasterKeyId;
 
 use super::appends::AppendedPart;
 use super::backup::{ArchiveInfo, BackupProgress};
@@ -20,12 +26,6 @@ use super::tokens::{TokenError, TokenLogin};
 use super::transactions::TransactionAnswer;
 use super::usage::UsageAnswer;
 use crate::access::Acl;
-use crate::certificates::{CertificateStatus, Revocation};
-use crate::ids::{
-    BootEpoch, CertificateId, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId,
-    Offset, ProducerId, RaftIndex, ReplicaId, Term, TimestampMs,
-};
-use crate::keys::MasterKeyId;
 use crate::quotas::{Entity, Rates};
 
 /// The answer to a request. Add new variants at the end only, because their order is the encoding.

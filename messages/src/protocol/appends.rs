@@ -1,9 +1,8 @@
 //! Appends that one node passes to another for a client that knows neither batches nor leaders.
 
 use bincode::{Decode, Encode};
-
-use crate::encode_struct;
-use crate::ids::{Generation, Offset, Partition};
+use tidelog_wire::encode_struct;
+use tidelog_wire::ids::{Generation, Offset, Partition};
 
 /// Identifies a request of a principal to one channel, so that the logs recognize its repetition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

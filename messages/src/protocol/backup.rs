@@ -10,9 +10,8 @@
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-
-use crate::ids::{Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, RaftIndex, Term};
-use crate::keys::WrappedKey;
+use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, RaftIndex, Term};
+use tidelog_wire::keys::WrappedKey;
 
 /// Longest time for which a backup holds commits back.
 pub const HOLD_MAX: Duration = Duration::from_secs(5);

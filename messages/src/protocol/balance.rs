@@ -6,8 +6,7 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
-
-use crate::ids::{Generation, GroupId, LogId, NodeId};
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId};
 
 /// A request about the balance. The leader of the meta group answers, and any node answers `Replicas`. Add new variants
 /// at the end only, because their order is the encoding.

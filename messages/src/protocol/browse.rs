@@ -1,9 +1,8 @@
 //! Decoded records for people: a bounded page of one log, with an optional search.
 
 use bincode::{Decode, Encode};
-
-use crate::ids::{LogId, Offset, TimestampMs};
-use crate::lengths::wide;
+use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 /// Most records in one page.
 pub const BROWSED_RECORDS_MAX: u32 = 500;

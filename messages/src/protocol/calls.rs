@@ -4,9 +4,9 @@ use std::fmt::Debug;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use tidelog_wire::ids::{LogId, NodeId};
 
 use super::{Answer, ErrorReply, Request, Retry};
-use crate::ids::{LogId, NodeId};
 
 /// The answer to a request, or the reason why there is none.
 pub type PendingAnswer<'a, E> = Pin<Box<dyn Future<Output = Result<Answer, E>> + Send + 'a>>;

@@ -5,9 +5,9 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{NodeId, Partition, TimestampMs};
 
 use crate::enum_table::enum_table;
-use crate::ids::{NodeId, Partition, TimestampMs};
 
 /// Most connections, and most readers, in one answer.
 pub const CLIENTS_LISTED_MAX: usize = 1_000;

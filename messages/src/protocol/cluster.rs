@@ -5,9 +5,9 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::answer::NodeInfo;
-use crate::ids::{BootEpoch, ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 
 /// Nodes and groups in the catalogue of the answering node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

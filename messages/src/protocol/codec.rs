@@ -4,6 +4,8 @@
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidelog_wire::ids::CertificateId;
+use tidelog_wire::limits;
 
 use super::answer::Answer;
 use super::error::ProtocolError;
@@ -11,8 +13,6 @@ use super::failure::ErrorReply;
 use super::frame::Frame;
 use super::request::Request;
 use crate::access::{Attributes, Principal};
-use crate::ids::CertificateId;
-use crate::limits;
 
 /// Memory limit for decoding one header. Decoded structures are several times larger than their
 /// encoding.

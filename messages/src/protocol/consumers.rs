@@ -5,9 +5,9 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::enum_table::enum_table;
-use crate::ids::{GroupId, LogId, Offset};
 
 enum_table! {
     /// A request about consumer groups. Add new variants at the end only, because their order is the
@@ -161,8 +161,8 @@ impl ConsumerRequest {
 #[cfg(test)]
 pub(super) mod samples {
     use super::*;
-    use crate::ids::{Generation, Partition};
     use crate::protocol::Answer;
+    use tidelog_wire::ids::{Generation, Partition};
 
     const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
 

@@ -2,11 +2,11 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{NodeId, TimestampMs};
+use tidelog_wire::{encode_enum, encode_struct};
 
 use super::health::{Affected, AffectedChannel};
 use crate::enum_table::enum_table;
-use crate::ids::{NodeId, TimestampMs};
-use crate::{encode_enum, encode_struct};
 
 /// Most events in one answer.
 pub const EVENTS_PER_ANSWER_MAX: u32 = 1000;

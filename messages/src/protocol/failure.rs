@@ -1,9 +1,9 @@
 //! Errors that a node returns to a client: the cause, and whether and where to retry.
 
 use bincode::{Decode, Encode};
+use tidelog_wire::ids::{Generation, NodeId, Offset};
 
 use crate::enum_table::enum_table;
-use crate::ids::{Generation, NodeId, Offset};
 
 /// The error of a failed request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]

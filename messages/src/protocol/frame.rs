@@ -1,10 +1,10 @@
 //! Frames of the native protocol: two lengths, a header and a payload.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidelog_wire::lengths::narrow;
+use tidelog_wire::limits;
 
 use super::error::ProtocolError;
-use crate::lengths::narrow;
-use crate::limits;
 
 /// Bytes of a frame before its header.
 pub const LENGTHS_BYTES: usize = 8;

@@ -7,11 +7,12 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::certificates::CertificatePurpose;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId, Term, TimestampMs};
 
 use super::answer::{DamagedRange, NodeInfo, ReplicaRole};
 use super::cluster::NodeState;
 use crate::enum_table::enum_table;
-use crate::ids::{GroupId, LogId, NodeId, ReplicaId, Term, TimestampMs};
 
 /// A request about health. Any node answers. Add new variants at the end only, because their order is the
 /// encoding.
@@ -296,7 +297,7 @@ pub struct AffectedChannel {
 /// `orders (0, 2), audit (1) and 3 more channels`
 impl std::fmt::Display for Affected {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        use crate::lengths::wide;
+        use tidelog_wire::lengths::wide;
         for (place, channel) in self.channels.iter().enumerate() {
             let numbers: Vec<String> = channel.partitions.iter().map(u32::to_string).collect();
             write!(out, "{}{} ({}", if place == 0 { "" } else { ", " }, channel.name, numbers.join(", "))?;
@@ -509,19 +510,6 @@ pub struct CertificateReport {
     pub purpose: CertificatePurpose,
     /// When it expires.
     pub expires: TimestampMs,
-}
-
-/// Who checks a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum CertificatePurpose {
-    /// Other nodes and native clients.
-    Node,
-    /// Kafka clients.
-    Kafka,
-    /// Browsers and other clients of the admin API.
-    Admin,
 }
 
 /// What a node archives: the logs that it leads.

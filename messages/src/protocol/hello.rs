@@ -17,13 +17,13 @@
 
 use bincode::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
+use tidelog_wire::limits;
 
 use super::codec;
 use super::error::ProtocolError;
 use super::frame::Frame;
 use super::{VERSION_HIGHEST, VERSION_LOWEST};
-use crate::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
-use crate::limits;
 
 const MAGIC: [u8; 4] = *b"tdlg";
 const REFUSED: u16 = 0;

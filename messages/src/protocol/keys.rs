@@ -5,9 +5,8 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
-
-use crate::ids::{Generation, LogId, NodeId, Offset, Partition};
-use crate::keys::MasterKeyId;
+use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
+use tidelog_wire::keys::MasterKeyId;
 
 /// A request about keys. Any node answers. Add new variants at the end only, because their order is the encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -5,8 +5,7 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
-
-use crate::ids::{LogId, NodeId, Offset};
+use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 /// Starts a job, or asks for its result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

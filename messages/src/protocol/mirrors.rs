@@ -7,14 +7,14 @@ use std::fmt::Display;
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset, TimestampMs};
+use tidelog_wire::{encode_enum, encode_struct};
 
 use super::consumers::Commit;
 use super::health::Affected;
 use super::mirror_jobs::{JobProgress, MirrorJob};
 use crate::access::Acl;
 use crate::enum_table::enum_table;
-use crate::ids::{ChannelUuid, Generation, LogId, Offset, TimestampMs};
-use crate::{encode_enum, encode_struct};
 
 /// Most patterns in one list.
 pub const MIRROR_PATTERNS_MAX: usize = 256;

@@ -4,10 +4,10 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, QueueId, TimestampMs};
 
 use super::request::OffsetSpec;
 use crate::enum_table::enum_table;
-use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, QueueId, TimestampMs};
 
 /// Most records that one request takes or retries, and most ranges that it acknowledges in one log.
 pub const QUEUE_RECORDS_PER_REQUEST_MAX: usize = 65_536;
@@ -120,7 +120,7 @@ pub struct FailureReport {
     pub output: String,
 }
 
-crate::encode_struct!(FailureReport {
+tidelog_wire::encode_struct!(FailureReport {
     message: text FAILURE_MESSAGE_BYTES_MAX,
     exit_code,
     output: text STORED_OUTPUT_BYTES_MAX,

@@ -1,6 +1,7 @@
 //! Requests of the native protocol.
 
 use bincode::{Decode, Encode};
+use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
 
 use super::access::AccessRequest;
 use super::appends::AppendRequest;
@@ -16,7 +17,6 @@ use super::queues::QueueRequest;
 use super::search::SearchRequest;
 use super::transactions::TransactionRequest;
 use super::usage::UsageRequest;
-use crate::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
 
 /// A request to a node. Add new variants at the end only, because their order is the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

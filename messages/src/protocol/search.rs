@@ -9,11 +9,11 @@ mod token;
 use std::ops::Range;
 
 use bincode::{Decode, Encode};
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::records::Record;
 
 use super::browse::{BrowsedRecord, Excerpt};
-use crate::ids::{Generation, LogId, Offset, Partition, TimestampMs};
-use crate::lengths::wide;
-use crate::records::Record;
 pub use token::SearchTokenError;
 
 /// Most records in one page.
@@ -155,7 +155,7 @@ impl SearchPosition {
 
     /// Lets a forward search continue at `next` in one partition.
     pub fn advance(&mut self, partition: Partition, next: Offset) {
-        let place = crate::lengths::narrow(partition.get().into());
+        let place = tidelog_wire::lengths::narrow(partition.get().into());
         if self.partitions.len() <= place {
             self.partitions.resize(place + 1, Some(Offset::ZERO.into()));
         }

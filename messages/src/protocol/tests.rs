@@ -20,10 +20,10 @@ mod transactions;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
+use samples::cluster;
+use tidelog_wire::ids::*;
 
 use super::*;
-use crate::ids::*;
-use samples::cluster;
 
 const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
 

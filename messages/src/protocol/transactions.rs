@@ -4,9 +4,9 @@
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 use crate::enum_table::enum_table;
-use crate::ids::{Generation, GroupId, LogId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 /// Most items in one page of a list. A shorter page is the last one.
 pub const TRANSACTIONS_PER_ANSWER_MAX: usize = 1000;

@@ -10,10 +10,10 @@ use std::fmt;
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
 use super::clients::{ChannelReaders, ConnectionFilter, ConnectionList, NodeReaders};
 use crate::enum_table::enum_table;
-use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
 /// Seconds between two [samples](Sample) of the last hour.
 pub const SAMPLE_SECONDS: u64 = 5;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 use tidelog_engine::seeded;
+use tidelog_messages::kafka::PartitionData;
 use tidelog_state::mirrors::{Fetched, GAP_PRODUCER};
 use tidelog_wire::batch::{AnyBatch, BatchError, BatchHeader, BatchLimits, CHAIN_FROM, MAGIC};
 use tidelog_wire::ids::{Chain, Offset, ProducerId};
-use tidelog_wire::kafka::PartitionData;
 use tidelog_wire::limits::MIB;
 use tidelog_wire::records::transaction_end;
 

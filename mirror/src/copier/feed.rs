@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::seeded;
-use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, ListOffsetsPartition, ListOffsetsRequest,
     ListOffsetsTopic, PartitionData,
 };
+use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::limits::KIB;
 use tokio::sync::Notify;
 

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::seeded;
+use tidelog_messages::kafka::{ApiKey, ErrorCode};
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{CopyNote, Fetched, Halt, LogMode, MirrorMarks, ModeRefusal, epoch_base_above};
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset, TimestampMs};
-use tidelog_wire::kafka::{ApiKey, ErrorCode};
 use tidelog_wire::limits::KIB;
-use tidelog_wire::protocol::EventKind;
 
 use super::Fault;
 use super::answer::{Answer, ENTRY_BYTES, Position, is_filler};

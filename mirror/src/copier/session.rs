@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidelog_wire::ids::ChannelUuid;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
+use tidelog_wire::ids::ChannelUuid;
 
 /// The number of a subscription in its feed. A later one has a higher number.
 pub(super) type Ticket = u64;

@@ -1,7 +1,7 @@
 //! Why a job is not ok. The report names the partition, so the messages do not.
 
 use tidelog_broker::BrokerError;
-use tidelog_wire::protocol::{ErrorReply, JobOutcome, MIRROR_PROBLEMS_MAX, Retry};
+use tidelog_messages::protocol::{ErrorReply, JobOutcome, MIRROR_PROBLEMS_MAX, Retry};
 
 use crate::source::SourceError;
 

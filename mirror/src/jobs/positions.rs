@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::{ApiKey, DescribeShareGroupOffsetsRequest, ErrorCode, ShareOffsetsGroup};
-use tidelog_wire::protocol::{
+use tidelog_messages::kafka::{ApiKey, DescribeShareGroupOffsetsRequest, ErrorCode, ShareOffsetsGroup};
+use tidelog_messages::protocol::{
     Answer, Commit, ConsumerRequest, MirrorAnswer, QueueAnswer, QueueRequest, Request,
 };
+use tidelog_wire::ids::LogId;
 
 use super::sides::not_ready;
 use super::{Job, Result};

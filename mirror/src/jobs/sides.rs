@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{BrokerError, Effects, Isolation, ResponseBudget};
+use tidelog_messages::kafka::{self, AbortedTransaction, ApiKey, ErrorCode, FetchPartition, FetchTopic};
+use tidelog_messages::protocol::{FetchRequest, OffsetSpec};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
-use tidelog_wire::kafka::{self, AbortedTransaction, ApiKey, ErrorCode, FetchPartition, FetchTopic};
-use tidelog_wire::protocol::{FetchRequest, OffsetSpec};
 
 use super::{JobError, Result};
 use crate::Mirrors;

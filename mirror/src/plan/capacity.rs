@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidelog_messages::kafka::ApiKey;
+use tidelog_messages::protocol::{Answer, MirrorAnswer, MirrorProblem, MirrorRequest, Request};
 use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX, PARTITIONS_PER_CHANNEL_MAX};
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::kafka::ApiKey;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Answer, MirrorAnswer, MirrorProblem, MirrorRequest, Request};
 
 use super::Planner;
 use crate::Mirrors;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::access::{Effect, Principal};
+use tidelog_messages::kafka::DescribeUserScramCredentialsRequest;
 use tidelog_state::access::ACLS_MAX;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::groups::{CLAIMS_MAX, CONSUMER_GROUPS_MAX, METADATA_BYTES_MAX};
 use tidelog_state::queues::SHARE_GROUPS_MAX;
-use tidelog_wire::access::{Effect, Principal};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
-use tidelog_wire::kafka::DescribeUserScramCredentialsRequest;
 use tidelog_wire::lengths::wide;
 
 use super::Planner;

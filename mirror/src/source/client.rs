@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select, select_ok};
 use tidelog_broker::Effects;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponsePartition,
     MetadataResponseTopic,
 };

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::kafka::{self, ApiKey, Request, Response};
 use tidelog_node::runtime::Executor;
-use tidelog_wire::kafka::{self, ApiKey, Request, Response};
 
 use super::{Link, SourceError};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use tidelog_wire::ids::ChannelUuid;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchTopic, OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition, OffsetForLeaderTopic, PartitionData,
 };
+use tidelog_wire::ids::ChannelUuid;
 
 use super::questions::{Each, subject};
 use super::{Client, Metadata, SourceError, TopicPartition};

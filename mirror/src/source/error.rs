@@ -1,6 +1,6 @@
 //! Why a source gives no answer. No message has a password or a private key.
 
-use tidelog_wire::kafka::{ApiKey, ErrorCode};
+use tidelog_messages::kafka::{ApiKey, ErrorCode};
 
 /// Why a source gives no answer. `name` is the name of the source. Nothing has changed on this side.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, DescribeAclsRequest, DescribeAclsResource, DescribeConfigsRequest, DescribeConfigsResource,
     DescribeConfigsResourceResult, ErrorCode, FindCoordinatorRequest, ListGroupsRequest,
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, ListedGroup, OffsetFetchRequest,

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_state::cluster::events::quoted;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, DescribeGroupsRequest, DescribeShareGroupOffsetsRequest, ErrorCode, OffsetFetchRequest,
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponseTopic, ShareOffsetsGroup,
 };
-use tidelog_wire::protocol::MirrorSpec;
+use tidelog_messages::protocol::MirrorSpec;
+use tidelog_state::cluster::events::quoted;
 
 use crate::source::{Client, Metadata, SourceError, TopicPartition};
 

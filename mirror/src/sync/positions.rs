@@ -18,14 +18,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_engine::seeded;
-use tidelog_state::cluster::events::quoted;
-use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{LogId, Partition, TimestampMs};
-use tidelog_wire::kafka::{ApiKey, ErrorCode};
-use tidelog_wire::protocol::{
+use tidelog_messages::kafka::{ApiKey, ErrorCode};
+use tidelog_messages::protocol::{
     Answer, Commit, ConsumerRequest, CopyInfo, CopyState, ErrorReply, MirrorProblem, MirrorSpec,
     OFFSETS_PER_REQUEST_MAX, Request,
 };
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{LogId, Partition, TimestampMs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::groups::{Group, Kind, Listing, Offsets, Position};

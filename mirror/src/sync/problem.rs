@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
+use tidelog_messages::protocol::{MIRROR_PROBLEMS_MAX, MirrorProblem, as_cause};
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::protocol::{MIRROR_PROBLEMS_MAX, MirrorProblem, as_cause};
 
 /// Most problems of each kind that are kept.
 const KEPT_MAX: usize = 1000;

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use tidelog_messages::kafka::DescribeConfigsResourceResult;
+use tidelog_messages::protocol::{
+    Answer, ErrorReply, MirrorProblem, MirrorSpec, QueueAnswer, QueueRequest, QueueStep, Request, Retry,
+};
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::kafka::DescribeConfigsResourceResult;
-use tidelog_wire::protocol::{
-    Answer, ErrorReply, MirrorProblem, MirrorSpec, QueueAnswer, QueueRequest, QueueStep, Request, Retry,
-};
 
 use super::Round;
 use super::groups::Position;

@@ -16,18 +16,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidelog_messages::access::{
+    Acl, Attributes, Effect, Operation, Operations, Principal, Resource, ResourceKind, RuleKey,
+};
+use tidelog_messages::kafka::bindings::{self, ALLOW, LITERAL, PREFIXED, WILDCARD};
+use tidelog_messages::kafka::{AclCreation, DescribeAclsResource};
+use tidelog_messages::protocol::{MIRROR_PROBLEMS_MAX, MirrorSpec, matches_pattern};
 use tidelog_state::access::{AccessChange, Acls};
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::access::{
-    Acl, Attributes, Effect, Operation, Operations, Principal, Resource, ResourceKind, RuleKey,
-};
 use tidelog_wire::ids::{ClusterId, GroupId};
-use tidelog_wire::kafka::bindings::{self, ALLOW, LITERAL, PREFIXED, WILDCARD};
-use tidelog_wire::kafka::{AclCreation, DescribeAclsResource};
-use tidelog_wire::protocol::{MIRROR_PROBLEMS_MAX, MirrorSpec, matches_pattern};
 
 use super::Round;
 use super::problem::{Problem, Problems};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_messages::kafka::DescribeConfigsResourceResult;
 use tidelog_state::channels::settings::{DELETE, Setting, Settings, Support, Value};
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::kafka::DescribeConfigsResourceResult;
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 
 use super::problem::Problem;

@@ -4,10 +4,10 @@ mod offsets;
 mod rules;
 
 use tidelog_broker::test_node::GROUP;
+use tidelog_messages::kafka::{self, ApiKey, ErrorCode, Response};
+use tidelog_messages::protocol::{MirrorPlan, MirrorSpec, NewChannel};
 use tidelog_state::mirrors::MirrorChange;
 use tidelog_wire::ids::ChannelUuid;
-use tidelog_wire::kafka::{self, ApiKey, ErrorCode, Response};
-use tidelog_wire::protocol::{MirrorPlan, MirrorSpec, NewChannel};
 
 use super::*;
 use crate::scripted::{Fixture, NAME, recorded};

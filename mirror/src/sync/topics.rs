@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::epoch_base_at;
+use tidelog_messages::kafka::{ApiKey, ErrorCode, MetadataResponseTopic};
+use tidelog_messages::protocol::NewChannel;
 use tidelog_state::channels::settings::{Setting, Settings};
 use tidelog_state::channels::{Channel, ChannelChange, ChannelState};
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::mirrors::{Link, MirrorChange, MirroredChannel};
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::kafka::{ApiKey, ErrorCode, MetadataResponseTopic};
-use tidelog_wire::protocol::NewChannel;
 
 use super::problem::{Problem, Problems};
 use super::{Round, settings};

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::kafka::bindings::{ANY, CLUSTER};
+use tidelog_messages::kafka::{ApiKey, DescribeAclsRequest, DescribeLogDirsRequest, ErrorCode};
+use tidelog_messages::protocol::{MirrorProblem, MirrorSpec};
 use tidelog_state::mirrors::Mirror;
-use tidelog_wire::kafka::bindings::{ANY, CLUSTER};
-use tidelog_wire::kafka::{ApiKey, DescribeAclsRequest, DescribeLogDirsRequest, ErrorCode};
-use tidelog_wire::protocol::{MirrorProblem, MirrorSpec};
 
 use super::problem::Problem;
 use crate::source::{Client, Metadata, SourceError};

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic, ApiKey,
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use tidelog_wire::protocol::LogResult;
+use tidelog_messages::protocol::LogResult;
+use tidelog_wire::ids::LogId;
 
 use super::records::Tail;
 use super::writer::{Progress, Writer};

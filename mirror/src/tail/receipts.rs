@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_broker::current_group;
+use tidelog_messages::protocol::{Answer, MirrorAnswer, MirrorRequest, Request, TailInfo};
 use tidelog_state::channels::Channel;
 use tidelog_state::mirrors::LogMode;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::{Answer, MirrorAnswer, MirrorRequest, Request, TailInfo};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::writer::{Progress, cursor_prefix};

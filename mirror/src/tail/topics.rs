@@ -1,11 +1,11 @@
 //! Finds the channels that have a tail, and gives the destination the topics and partitions for them.
 
-use tidelog_state::channels::Channel;
-use tidelog_state::channels::settings::Setting;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, CreatableTopic, CreatableTopicConfig, CreatePartitionsRequest, CreatePartitionsTopic,
     CreateTopicsRequest, ErrorCode,
 };
+use tidelog_state::channels::Channel;
+use tidelog_state::channels::settings::Setting;
 
 use crate::jobs::sides::{Remote, retried};
 use crate::jobs::{Job, JobError, Result};

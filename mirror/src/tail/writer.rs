@@ -8,12 +8,12 @@
 //! Only the leader can store a cursor, and a node runs one job for a log. So no two jobs send different batches.
 
 use tidelog_broker::Isolation;
+use tidelog_messages::kafka::{
+    ApiKey, ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
+};
 use tidelog_state::channels::Channel;
 use tidelog_wire::batch::{Batch, ProducerStamp};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset, ProducerId};
-use tidelog_wire::kafka::{
-    ApiKey, ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
-};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use xxhash_rust::xxh3::xxh3_64;
 

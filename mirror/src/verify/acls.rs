@@ -5,16 +5,16 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::access::{
+    AddressRange, Effect, Operation, Principal, RESOURCE_NAME_BYTES_MAX, ResourceKind, RuleKey,
+};
+use tidelog_messages::kafka::bindings::{
+    ALL, ALLOW, CLUSTER, GROUP, PREFIXED, TOPIC, TRANSACTIONAL_ID, number, range,
+};
+use tidelog_messages::kafka::{AclDescription, DescribeAclsResource};
 use tidelog_state::access::Acls;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::Mirror;
-use tidelog_wire::access::{
-    AddressRange, Effect, Operation, Principal, RESOURCE_NAME_BYTES_MAX, ResourceKind, RuleKey,
-};
-use tidelog_wire::kafka::bindings::{
-    ALL, ALLOW, CLUSTER, GROUP, PREFIXED, TOPIC, TRANSACTIONAL_ID, number, range,
-};
-use tidelog_wire::kafka::{AclDescription, DescribeAclsResource};
 
 use super::rest::Found;
 use crate::jobs::{Job, JobError, Result};

@@ -11,8 +11,8 @@ use std::cmp::Ordering;
 
 use futures_util::FutureExt as _;
 use tidelog_broker::Isolation;
+use tidelog_messages::protocol::LogResult;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::LogResult;
 use tidelog_wire::records::Record;
 
 use super::keys::Suspects;

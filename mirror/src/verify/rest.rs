@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use tidelog_messages::protocol::{JobOutcome, MIRROR_PROBLEMS_MAX, MirrorCheck, MirrorState};
 use tidelog_state::channels::settings::{Setting, Support};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{JobOutcome, MIRROR_PROBLEMS_MAX, MirrorCheck, MirrorState};
 
 use super::{acls, groups};
 use crate::jobs::sides::PATIENCE;

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use serde_json::Value;
+use tidelog_messages::kafka::{AbortedTransaction, Batches, PartitionData};
+use tidelog_messages::protocol::{JobOutcome, JobProgress, MirrorJob, MirrorRequest, MirrorWork, Request};
 use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits, Codec};
 use tidelog_wire::ids::{LeaderEpoch, TimestampMs};
-use tidelog_wire::kafka::{AbortedTransaction, Batches, PartitionData};
-use tidelog_wire::protocol::{JobOutcome, JobProgress, MirrorJob, MirrorRequest, MirrorWork, Request};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, retain};
 
 use super::*;

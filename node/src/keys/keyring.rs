@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use tidelog_engine::encryption::{ChannelKey, ChannelKeys, Entropy, KeyError, MasterKeys};
 use tidelog_engine::seeded;
+use tidelog_messages::access::{KeysChange, PasswordKeys, UserKeys};
+use tidelog_messages::protocol::ArchivedAccess;
 use tidelog_state::access::AccessChange;
 use tidelog_state::keys::{PASSWORDS, is_sealed, open_password, seal_password};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Refusal;
-use tidelog_wire::access::{KeysChange, PasswordKeys, UserKeys};
 use tidelog_wire::ids::{Generation, LogId};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
-use tidelog_wire::protocol::ArchivedAccess;
 
 use super::KeysError;
 use super::files::{self, Found};

@@ -48,10 +48,10 @@ use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, history_up_
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_engine::storage::Storage;
+use tidelog_messages::protocol::EVENT_TEXT_BYTES_MAX;
 use tidelog_state::cluster::events::one_line;
 use tidelog_state::splits::splits_in;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
-use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use super::scheduler::{Led, Scheduler};

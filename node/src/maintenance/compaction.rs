@@ -25,12 +25,12 @@ use std::time::Duration;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::Holder;
 use tidelog_state::channels::Channel;
 use tidelog_state::channels::settings::{RATIO_MAX, Setting};
 use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::Holder;
 
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::runtime::{Holds, Remover};

@@ -4,12 +4,12 @@
 
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::Holder;
 use tidelog_state::channels::Channel;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::Holder;
 
 use crate::runtime::{Holds, NodeHandle, Removable, Remover};
 

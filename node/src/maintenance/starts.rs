@@ -1,8 +1,8 @@
 //! Shows what holds the start of each log. It makes the decisions of a pass of retention, and proposes nothing.
 
 use tidelog_engine::log::OldSegments;
+use tidelog_messages::protocol::{HeldStart, Holder, LogStarts};
 use tidelog_wire::ids::{Generation, LogId, Offset};
-use tidelog_wire::protocol::{HeldStart, Holder, LogStarts};
 
 use super::limits::{Decision, Limits};
 use crate::runtime::{NodeHandle, Removable, Remover};

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tidelog_archive::{Archive, ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
+use tidelog_messages::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::keys::WrappedKey;
-use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Requests for backups that wait for their task. Further callers wait.

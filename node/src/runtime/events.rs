@@ -18,12 +18,12 @@ pub(super) mod outbox;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::cluster::events::{Cause, Note, Sender, Topic, actor_name, one_line, quoted};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::EventKind;
 use tokio::sync::watch;
 
 use super::cluster::confirmation::Confirmation;

@@ -27,8 +27,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
+use tidelog_messages::access::UserKeys;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
 use crate::mutex::locked;

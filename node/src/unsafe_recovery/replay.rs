@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck, StoredAt};
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_state::command::{Command, Owner};
 use tidelog_state::mirrors::LogsCommand;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, LogId, Offset, ProducerId, RaftIndex, TimestampMs};
-use tidelog_wire::protocol::IdempotencyKey;
 
 /// What a replay knows of an idempotency key.
 struct KnownKey {

@@ -16,12 +16,12 @@ use std::path::PathBuf;
 use tidelog_engine::directory::OpenError;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{is_gone, read_whole, replace_file};
+use tidelog_messages::protocol::Affected;
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::{Note, Topic};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, TimestampMs};
-use tidelog_wire::protocol::Affected;
 
 const NAME: &str = "losses";
 const FORMAT: u16 = 1;

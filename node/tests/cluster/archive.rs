@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_archive::{Answer, Archive, MemoryObjects, ObjectError, ObjectInfo, Objects};
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::protocol::{ArchiveReport, BackupProgress, BackupStep};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{ArchiveConfig, Clock as _, WhenDiskFull};
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition};
-use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep};
 use tokio::time::timeout;
 
 use super::disks::FaultyDisk;

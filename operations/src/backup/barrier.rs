@@ -15,10 +15,10 @@
 use std::time::Duration;
 
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::{BarrierStep, HOLD_MAX, NodeState, RequestError};
 use tidelog_node::runtime::Executor;
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::{BarrierStep, HOLD_MAX, NodeState, RequestError};
 
 use super::{Barrier, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
 use crate::client::AdminClient;

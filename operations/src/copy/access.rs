@@ -14,10 +14,10 @@
 //! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
 
 use serde::Serialize;
+use tidelog_messages::access::Effect;
+use tidelog_messages::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError};
+use tidelog_messages::quotas::{QuotaChange, Quotas, Rates};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Effect;
-use tidelog_wire::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError};
-use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
 
 use crate::client::AdminClient;
 use crate::error::{OperationError, Result};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_wire::protocol::{QueueRequest, Request, RequestError};
+use tidelog_messages::protocol::{QueueRequest, Request, RequestError};
 
 use crate::client::AdminClient;
 

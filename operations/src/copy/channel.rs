@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use tidelog_engine::replica::LogConfig;
+use tidelog_messages::protocol::{
+    ChannelOptions, ChannelStart, ChannelState, ErrorCode, NewChannel, RequestError, SettingInfo,
+};
 use tidelog_state::channels::settings::{Setting, Settings};
 use tidelog_state::cluster::Replication;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Chain, Generation, Offset};
-use tidelog_wire::protocol::{
-    ChannelOptions, ChannelStart, ChannelState, ErrorCode, NewChannel, RequestError, SettingInfo,
-};
 
 use super::changes::{PAUSE, TRIES_MAX, configure};
 use crate::client::AdminClient;

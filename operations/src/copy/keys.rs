@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tidelog_engine::encryption::KeyError;
+use tidelog_messages::protocol::{CopyKeysRequest, Request, RequestError};
 use tidelog_wire::batch::key_id;
 use tidelog_wire::ids::{Chain, Generation};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
-use tidelog_wire::protocol::{CopyKeysRequest, Request, RequestError};
 
 use super::changes::repeated;
 use super::{Step, Target, chain_text};

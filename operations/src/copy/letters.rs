@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::BackupLog;
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, RequestError};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{DEAD_LETTERS, Letter, Queue, QueueKey};
 use tidelog_wire::ids::{Generation, LogId, Offset};
-use tidelog_wire::protocol::{ChannelInfo, OffsetSpec, RequestError};
 
 use super::changes::repeated;
 use super::saved_queue::Letters;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidelog_archive::BackupLog;
+use tidelog_messages::protocol::{Commit, ConsumerRequest, Request, RequestError};
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::groups::{CommittedLog, CommittedOffset, ConsumerGroup};
 use tidelog_state::logs::Marks;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::protocol::{Commit, ConsumerRequest, Request, RequestError};
 
 use super::queues::{CopiedQueues, Scope, set_queues};
 use super::target::{Copied, Copies};

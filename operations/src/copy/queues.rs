@@ -25,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tidelog_archive::BackupLog;
+use tidelog_messages::protocol::{ChannelState, QueueInfo, QueueRequest, RequestError, ShareGroupInfo};
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{DEAD_LETTERS, Queue, QueueKey};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId, TimestampMs};
-use tidelog_wire::protocol::{ChannelState, QueueInfo, QueueRequest, RequestError, ShareGroupInfo};
 
 use super::changes::{change_group, configure, repeated};
 use super::channel::{HELD, Template, holds_retention};

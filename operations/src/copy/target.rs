@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 
 use super::{History, SourceKeys, chain_text};
 use crate::client::AdminClient;

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, RequestError, Retry,
     TailDestination, as_cause,
 };
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::lengths::wide;
 
 use crate::Progress;
 use crate::client::AdminClient;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     CopyState, MirrorAnswer, MirrorProblem, MirrorRequest, MirrorStatus, RequestError, RequestErrorKind,
     unexpected_answer,
 };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidelog_archive::{Absent, Archive, Manifest, salvage};
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 
 use super::plan::{SavedChannel, SavedLog};
 use super::reading::Reading;

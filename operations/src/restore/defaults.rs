@@ -9,9 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::SettingInfo;
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::protocol::SettingInfo;
 
 use crate::client::AdminClient;
 use crate::copy::{Template, as_text, configure, is_removing};

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use tidelog_archive::ListedKeys;
 use tidelog_engine::encryption::KeyError;
+use tidelog_messages::protocol::{KeyAnswer, KeyRequest};
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
-use tidelog_wire::protocol::{KeyAnswer, KeyRequest};
 
 use super::plan::SavedChannel;
 use super::report::Restored;

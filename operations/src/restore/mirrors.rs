@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::{
+    ConsumerRequest, MirrorRequest, MirrorState, OFFSETS_PER_REQUEST_MAX, Request, RequestError, RestoredCopy,
+};
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{Link, LogMode, Mirror, MirrorMarks};
 use tidelog_wire::ids::{Generation, LogId};
-use tidelog_wire::protocol::{
-    ConsumerRequest, MirrorRequest, MirrorState, OFFSETS_PER_REQUEST_MAX, Request, RequestError, RestoredCopy,
-};
 
 use super::report::{Restored, RestoredLog};
 use crate::client::AdminClient;

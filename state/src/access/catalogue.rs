@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_messages::access::{Acl, Effect, Operations, Principal, RuleKey, UserKeys};
+use tidelog_messages::quotas::{QUOTAS_MAX, QuotaChange, Quotas, Rates};
 use tidelog_tls::scram;
-use tidelog_wire::access::{Acl, Effect, Operations, Principal, RuleKey, UserKeys};
 use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation, Revocations};
 use tidelog_wire::ids::{CertificateId, ClusterId};
-use tidelog_wire::quotas::{QUOTAS_MAX, QuotaChange, Quotas, Rates};
 
 use super::command::AccessChange;
 use crate::keys::has_valid_sizes;

@@ -1,11 +1,11 @@
 //! Commands that change users, permissions, quotas and revoked certificates.
 
-use tidelog_wire::access::{Acl, KeysChanges, ResourceKind, UserKeys};
+use tidelog_messages::access::{Acl, KeysChanges, ResourceKind, UserKeys};
+use tidelog_messages::protocol::ArchivedAccess;
+use tidelog_messages::quotas::QuotaChange;
 use tidelog_wire::certificates::Revocation;
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::CertificateId;
-use tidelog_wire::protocol::ArchivedAccess;
-use tidelog_wire::quotas::QuotaChange;
 
 use crate::versions::DENIALS_VERSION;
 

@@ -10,11 +10,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_wire::access::{Acl, Effect, Operation, Principal};
+use tidelog_messages::access::{Acl, Effect, Operation, Principal};
+use tidelog_messages::protocol::ArchivedAccess;
+use tidelog_messages::quotas::{Direction, Entity, QuotaChange, RateChange, Rates};
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::CertificateId;
-use tidelog_wire::protocol::ArchivedAccess;
-use tidelog_wire::quotas::{Direction, Entity, QuotaChange, RateChange, Rates};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::command::AccessChange;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_messages::quotas::{Entity, QUOTAS_MAX, QuotaChange, Quotas, Rates};
 use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
-use tidelog_wire::quotas::{Entity, QUOTAS_MAX, QuotaChange, Quotas, Rates};
 use tidelog_wire::zones::ZONES_MAX;
 
 use crate::access::{ACLS_MAX, USERS_MAX, check_acl, check_user};

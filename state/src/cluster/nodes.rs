@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::seeded;
-use tidelog_wire::access::UserKeys;
+use tidelog_messages::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::command::{NodeRecord, Want};

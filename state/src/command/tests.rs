@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_wire::access::{Acl, KeysChange, KeysChanges, Operation, PasswordKeys, UserKeys};
+use tidelog_messages::access::{Acl, KeysChange, KeysChanges, Operation, PasswordKeys, UserKeys};
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LeaderEpoch, NodeId, Partition, ReplicaId};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! The commands that change the keys in the catalogue, and their refusals.
 
-use tidelog_wire::access::UserKeys;
+use tidelog_messages::access::UserKeys;
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 use tidelog_wire::{encode_enum, encode_struct};

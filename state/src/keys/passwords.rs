@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use tidelog_engine::encryption::{ChannelKey, ChannelKeys, KeyError};
-use tidelog_wire::access::{PasswordKeys, UserKeys};
+use tidelog_messages::access::{PasswordKeys, UserKeys};
 
 use super::command::KeyRefusal;
 use crate::machine::catalogue::Catalogue;

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_engine::replica::EntryId;
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Chain, LogId, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::IdempotencyKey;
 
 use super::appends::Append;
 use crate::command::Owner;

@@ -22,13 +22,13 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
-use tidelog_wire::access::UserKeys;
+use tidelog_messages::access::UserKeys;
+use tidelog_messages::quotas::Quotas;
 use tidelog_wire::certificates::Revocations;
 use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, ProducerId, ReplicaId,
 };
-use tidelog_wire::quotas::Quotas;
 
 use crate::access::{self, Acls};
 use crate::channels::settings::Settings;

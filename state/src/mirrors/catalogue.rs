@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync as PersistentMap, RedBlackTreeSetSync as PersistentSet};
+use tidelog_messages::protocol::{MIRROR_PATTERNS_MAX, MirrorSpec, MirrorState, Promotion, matches_pattern};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{ChannelUuid, Generation, Partition};
-use tidelog_wire::protocol::{MIRROR_PATTERNS_MAX, MirrorSpec, MirrorState, Promotion, matches_pattern};
 
 use super::change::MirrorRefusal;
 use crate::access::{ACLS_MAX, Acls};

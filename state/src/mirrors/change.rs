@@ -3,9 +3,9 @@
 //! A repeated change has no further effect. Each names the id of its mirror and the generations of its channels, so a
 //! late one reaches nothing newer of the same name.
 
-use tidelog_wire::access::Acl;
+use tidelog_messages::access::Acl;
+use tidelog_messages::protocol::{MIRROR_PATTERNS_MAX, MirrorSpec, Promotion};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset};
-use tidelog_wire::protocol::{MIRROR_PATTERNS_MAX, MirrorSpec, Promotion};
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::Cutover;

@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::PromotionKind;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition};
-use tidelog_wire::protocol::PromotionKind;
 
 use super::change::ModeReport;
 use super::{LogMode, LogsCommand, ModeChange};

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_wire::access::Acl;
+use tidelog_messages::access::Acl;
+use tidelog_messages::protocol::{MirrorSpec, MirrorState};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset};
-use tidelog_wire::protocol::{MirrorSpec, MirrorState};
 
 use super::catalogue::{LEFT_BEHIND_MAX, Link, Mirror, RELEASED_MAX};
 use super::change::{AdoptedChannel, MirrorChange, MirrorRefusal, MirroredChannel, PromotedChannel};

@@ -12,9 +12,9 @@ use std::ops::Range;
 
 use tidelog_engine::replica::{Checkpoint, EntryId, LogState};
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_messages::protocol::PromotedLog;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset, ProducerEpoch};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::PromotedLog;
 
 use super::frames::{Frames, furthest};
 use super::log_command::{CopyNote, GAP_MAX, LogsCommand, ModeChange, ModeRefusal};

@@ -12,8 +12,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_wire::access::{Acl, Effect, Operations, RuleKey};
-use tidelog_wire::protocol::MirrorState;
+use tidelog_messages::access::{Acl, Effect, Operations, RuleKey};
+use tidelog_messages::protocol::MirrorState;
 
 use super::change::MirrorRefusal;
 use crate::access::{ACLS_MAX, AccessChange, Acls};

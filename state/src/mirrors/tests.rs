@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use tidelog_engine::replica::{Checkpoint, EntryId};
+use tidelog_messages::protocol::{MirrorSpec, MirrorState, PromotedLog, Promotion, PromotionKind};
 use tidelog_wire::ids::{ChannelUuid, Generation, Incarnation, NodeId, Offset, TimestampMs};
-use tidelog_wire::protocol::{MirrorSpec, MirrorState, PromotedLog, Promotion, PromotionKind};
 
 use super::*;
 use crate::channels::ChannelChange;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_messages::protocol::FailureReport;
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
-use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::filters::{Filter, FilterHistory};

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::{Add, Sub};
 
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::FailureReport;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::FailureReport;
 
 use super::command::{
     CHANGED_MAX, DEAD_LETTERS_MAX, DeadLetter, Letter, Outbox, Progress, QueueChange, REPORTS_MAX,

@@ -23,7 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::seeded;
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::TransactionEnd;

@@ -114,8 +114,11 @@ fn a_rule_for_transactional_ids_waits_until_all_nodes_support_it() {
     let mut world = World::of_version(1, 1);
     let refusal = |world: &World, resource: &str| {
         let (principal, resource) = ("user:alice".parse().unwrap(), resource.parse().unwrap());
-        let rule =
-            tidelog_wire::access::Acl::allow(principal, resource, tidelog_wire::access::Operations::new());
+        let rule = tidelog_messages::access::Acl::allow(
+            principal,
+            resource,
+            tidelog_messages::access::Operations::new(),
+        );
         let allow = MetaCommand::ChangeAccess(access::AccessChange::Allow(rule));
         refuse_new(&Command::Meta(allow), || world.machines.catalogue())
     };

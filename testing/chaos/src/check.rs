@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Start};
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec};
 use tidelog_tools::checker::Checker;
 use tidelog_tools::files::failed;
 use tidelog_tools::ledger::Ledger;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 use tokio::time::Instant;
 
 use crate::error::Result;
@@ -283,8 +283,8 @@ fn first_difference(left: &Path, right: &Path) -> Result<Option<usize>> {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::ChannelState;
     use tidelog_wire::ids::{ChannelUuid, Generation, Partition};
-    use tidelog_wire::protocol::ChannelState;
 
     use super::*;
 

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
+use tidelog_messages::protocol::{ClusterInfo, MemberNode, NodeState};
 use tidelog_wire::ids::{NodeId, ReplicaId};
-use tidelog_wire::protocol::{ClusterInfo, MemberNode, NodeState};
 
 use crate::cluster::{ProcessSignal, StartMode};
 use crate::error::Result;
@@ -158,8 +158,8 @@ fn numbers(replicas: &[ReplicaId]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::{MemberGroup, NodeInfo, Want, WantedReplica};
     use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, Incarnation};
-    use tidelog_wire::protocol::{MemberGroup, NodeInfo, Want, WantedReplica};
 
     use super::*;
 

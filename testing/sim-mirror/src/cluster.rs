@@ -11,6 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_broker::Broker;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_messages::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_messages::protocol::{
+    AccessRequest, Answer, ChannelOptions, ChannelStart, Cluster as _, NewChannel, Request, RequestError,
+};
 use tidelog_node::runtime::{NodeHandle, Start};
 use tidelog_sim::backups::Tool;
 use tidelog_sim::chance::Chance;
@@ -20,11 +24,7 @@ use tidelog_sim::environment::store::Store;
 use tidelog_sim::node::{Report, SimNode};
 use tidelog_sim::settings::{EncryptionSettings, QueueSettings, ScalingSettings, Settings};
 use tidelog_state::versions::TEST_APPLY_VERSION;
-use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::{ClusterId, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{
-    AccessRequest, Answer, ChannelOptions, ChannelStart, Cluster as _, NewChannel, Request, RequestError,
-};
 use tokio::sync::oneshot;
 
 use crate::journal::Journal;

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Acknowledged, ChannelRef, InTransaction, PartitionBatch, ProducePipeline, Protocol};
-use tidelog_operations::mirror::{self, JobReport, Promoted};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequestGroup,
 };
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, CopyState, MirrorAnswer, MirrorCreation, MirrorRequest, MirrorSpec, MirrorStatus, Request,
 };
+use tidelog_operations::mirror::{self, JobReport, Promoted};
 
 use crate::Place;
 use crate::cluster::Cluster;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, BrokerError, Fetched, Isolation};
+use tidelog_messages::protocol::{FetchRequest, OffsetSpec};
 use tidelog_sim::Unlimited;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{FetchRequest, OffsetSpec};
 use tidelog_wire::records::{Record, Records};
 
 use crate::Place;

@@ -6,7 +6,7 @@ mod jobs;
 mod storage;
 mod way_back;
 
-use tidelog_wire::protocol::CopyState;
+use tidelog_messages::protocol::CopyState;
 
 use crate::Place;
 use crate::journal::Seen;

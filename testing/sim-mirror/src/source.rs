@@ -18,10 +18,10 @@ use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::BoxFuture;
 use tidelog_broker::{Broker, Principal, ProducePipeline};
+use tidelog_messages::kafka::{self, ApiKey, ApiVersion, Request, Response};
 use tidelog_mirror::source::{Link, SourceError, Sources};
 use tidelog_sim::chance::Chance;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::{self, ApiKey, ApiVersion, Request, Response};
 
 use crate::cluster::{Cluster, Server};
 use crate::journal::Seen;

@@ -21,10 +21,10 @@ use std::sync::Arc;
 use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tidelog_messages::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
+use tidelog_messages::protocol::{AccessRequest, QueueRequest, Request};
 use tidelog_sim::chance::Chance;
-use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::{AccessRequest, QueueRequest, Request};
 
 use crate::Place;
 use crate::cluster::{Cluster, Encrypts, Shape};

@@ -13,8 +13,8 @@ use clap::{ArgGroup, Args, Subcommand, ValueHint};
 use jiff::Timestamp;
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde_json::{Value, json};
+use tidelog_messages::access::Principal;
 use tidelog_tls::{Authority, CertificateFacts, HostAuthority, PemFile, PemPair};
-use tidelog_wire::access::Principal;
 use tidelog_wire::address::Host;
 use tidelog_wire::ids::{CertificateId, ClusterId, NodeId, TimestampMs};
 

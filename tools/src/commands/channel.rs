@@ -11,9 +11,9 @@ use tidelog_client::{
     BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
     NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
+use tidelog_messages::protocol::ErrorReply;
 use tidelog_state::channels::settings::{Setting, with_unit};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::ErrorReply;
 use tokio::time::{Duration, Instant};
 
 use crate::arguments::Channel;

@@ -5,10 +5,10 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::Client;
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
+use tidelog_messages::protocol::{ClientConnection, ConnectionFilter, Reader, ReaderKind};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{ClientConnection, ConnectionFilter, Reader, ReaderKind};
 
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_dash, or_unknown, row, table};

@@ -12,7 +12,7 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, Event, EventKind, EventPage, EventsRequest};
-use tidelog_wire::protocol::EVENTS_PER_ANSWER_MAX;
+use tidelog_messages::protocol::EVENTS_PER_ANSWER_MAX;
 
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Output, printable, warn};

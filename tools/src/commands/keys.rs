@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use clap::{Subcommand, ValueHint};
 use serde_json::json;
 use tidelog_client::Client;
+use tidelog_messages::protocol::{DeletedChannel, KeyStatus, MasterKeyUse};
 use tidelog_operations::keys;
 use tidelog_wire::keys::MasterKeyId;
-use tidelog_wire::protocol::{DeletedChannel, KeyStatus, MasterKeyUse};
 
 use crate::confirm::{self, Consent};
 use crate::error::{CliError, Result};

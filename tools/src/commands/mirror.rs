@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidelog_client::Client;
-use tidelog_operations::mirror::{self, Promoted};
-use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     CopyState, JobOutcome, MirrorRequest, MirrorState, MirrorStatus, TailDestination,
 };
+use tidelog_operations::mirror::{self, Promoted};
+use tidelog_wire::ids::TimestampMs;
 
 use crate::commands::cluster::settle::{self, Look};
 use crate::confirm::{self, Consent};

@@ -9,10 +9,10 @@ use clap::{ArgGroup, Args, ValueHint};
 use tidelog_archive::BackupName;
 use tidelog_client::Client;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_messages::protocol::as_cause;
 use tidelog_operations::restore::{self, Ended, Options, Restored, Scratch, Transactions, Until, Wanted};
 use tidelog_operations::{OperationError, Positioned, RestoredAccess};
 use tidelog_wire::ids::Generation;
-use tidelog_wire::protocol::as_cause;
 
 use crate::commands::backup::ArchiveFlags;
 use crate::error::{CliError, Result};

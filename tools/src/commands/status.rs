@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use tidelog_client::{Client, ClientError};
-use tidelog_operations::concurrently::each;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     ChannelInfo, GroupInfo, LogInfo, MetadataInfo, NodeStatus, PartitionInfo, RemovedInfo, ReplicaRole,
 };
+use tidelog_operations::concurrently::each;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
 
 use crate::commands::health;
 use crate::commands::local::TWO_NODES;
@@ -73,7 +73,7 @@ pub(crate) async fn ask_all(client: &Client, metadata: &MetadataInfo) -> Answers
 }
 
 fn node_view(
-    node: &tidelog_wire::protocol::NodeInfo,
+    node: &tidelog_messages::protocol::NodeInfo,
     answer: Option<&Result<NodeStatus, ClientError>>,
 ) -> NodeView {
     let status = answer.and_then(|answer| answer.as_ref().ok());

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{ClientError, Profile, ProfileNode};
+use tidelog_messages::protocol::{Health, Level, NodeInfo, NodeStatus};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{Health, Level, NodeInfo, NodeStatus};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 

@@ -15,7 +15,7 @@ use serde::Serialize;
 use tidelog_client::Client;
 use tidelog_engine::directory::raft_volume;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventsRequest, Health, NodeHealth, Presence};
+use tidelog_messages::protocol::{EVENTS_PER_ANSWER_MAX, EventsRequest, Health, NodeHealth, Presence};
 
 use super::cluster::Seen;
 use super::configuration::{Settings, Start};

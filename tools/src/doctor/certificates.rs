@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+use tidelog_messages::protocol::{Level, NextStep};
 use tidelog_tls::{Credentials, Holder, HostCredentials, PemFile};
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{Level, NextStep};
 
 use super::configuration::Settings;
 use super::report::{Diagnosis, Kind, Report};

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use tidelog_client::{Client, ClientError, Profile};
+use tidelog_messages::protocol::{FindingKind, Health, Level, NextStep};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{FindingKind, Health, Level, NextStep};
 
 use super::local::Plan;
 use super::report::{Diagnosis, Kind, Report};

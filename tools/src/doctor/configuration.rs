@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tidelog_wire::protocol::NextStep;
+use tidelog_messages::protocol::NextStep;
 use toml::{Table, Value};
 
 use super::{shell, supervisor};

@@ -16,10 +16,10 @@ use tidelog_engine::directory::raft_volume;
 use tidelog_engine::offline::{self, Finding, NotJudged, Target, Unjudged, Verified};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_messages::protocol::Level;
 use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
 use tidelog_state::checkpoint::Uncovered;
 use tidelog_wire::ids::{GroupId, LogId};
-use tidelog_wire::protocol::Level;
 
 use super::configuration::{Settings, Start};
 use super::machine::{check_disk, listing};
@@ -111,7 +111,7 @@ pub(super) fn check_replicas(
 }
 
 /// The recovery of the only node of a cluster. `first` is a command that ends with `&&`, or empty.
-pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_wire::protocol::NextStep {
+pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_messages::protocol::NextStep {
     let (sudo, tidelog) = (start.sudo(), shell::tidelog());
     let recover =
         format!("{first}{sudo}{tidelog} cluster recover --data-dir {} --accept-loss", shell::path(dir));

@@ -16,11 +16,10 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_messages::protocol::{Finding, FindingKind, GroupHealth, Health, Level, NextStep, Presence};
 use tidelog_tls::Holder;
+use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{
-    CertificatePurpose, Finding, FindingKind, GroupHealth, Health, Level, NextStep, Presence,
-};
 
 use super::certificates::{self, NOTICE_MS, PemPaths};
 use super::configuration::{Start, restart, without_doctor};

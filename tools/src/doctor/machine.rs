@@ -11,7 +11,7 @@ use indicatif::HumanBytes;
 use rustix::fs::StatVfsMountFlags;
 use tidelog_engine::directory::RESERVE_BYTES_DEFAULT;
 use tidelog_engine::storage::{EntryKind, is_of_volume};
-use tidelog_wire::protocol::Level;
+use tidelog_messages::protocol::Level;
 
 use super::configuration::{Settings, Start, Transport};
 use super::own_node::LastStart;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tidelog_engine::encryption::{KeySource, KeySourceError};
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_wire::protocol::Level;
+use tidelog_messages::protocol::Level;
 
 use super::configuration::Settings;
 use super::report::{Diagnosis, Kind, Report};

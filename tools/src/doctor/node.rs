@@ -5,8 +5,8 @@ use std::path::Path;
 
 use tidelog_engine::directory::identity::{Identity, IdentityError};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_messages::protocol::{Level, NextStep};
 use tidelog_wire::ids::{ClusterId, NodeId};
-use tidelog_wire::protocol::{Level, NextStep};
 
 use super::certificates::{self, PemPaths};
 use super::configuration::{Settings, Start, Unknown};

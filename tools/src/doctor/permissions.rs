@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 use tidelog_engine::storage::Storage as _;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_wire::protocol::{Level, NextStep};
+use tidelog_messages::protocol::{Level, NextStep};
 
 use super::configuration::{Settings, Start};
 use super::machine::listing;

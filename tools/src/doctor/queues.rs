@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tidelog_client::Client;
-use tidelog_wire::protocol::{Level, QueueUsage, StuckCause, SubscriptionUsage};
+use tidelog_messages::protocol::{Level, QueueUsage, StuckCause, SubscriptionUsage};
 
 use super::report::{Diagnosis, Kind, Report};
 use super::shell;
@@ -141,8 +141,8 @@ fn stalled(
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::{QueueTotals, StuckQueues};
     use tidelog_wire::ids::Partition;
-    use tidelog_wire::protocol::{QueueTotals, StuckQueues};
 
     use super::*;
     use crate::output::Answer as _;

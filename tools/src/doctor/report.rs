@@ -1,8 +1,8 @@
 //! The result of the doctor, as text and as JSON.
 
 use serde::{Serialize, Serializer};
+use tidelog_messages::protocol::{Finding, FindingKind, Level, LossBudget, NextStep};
 use tidelog_wire::ids::{NodeId, TimestampMs};
-use tidelog_wire::protocol::{Finding, FindingKind, Level, LossBudget, NextStep};
 
 use crate::commands::health::text::{self, field};
 use crate::output::{Answer, printable};

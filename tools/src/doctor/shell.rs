@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidelog_wire::protocol::NextStep;
+use tidelog_messages::protocol::NextStep;
 
 /// A word that a shell passes on unchanged.
 pub(super) fn quoted(word: &str) -> String {

@@ -17,9 +17,10 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use tidelog_client::Profile;
+use tidelog_messages::protocol::{Finding, FindingKind, Health, Level, NextStep};
 use tidelog_wire::address::{Address, Host};
+use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{CertificatePurpose, Finding, FindingKind, Health, Level, NextStep};
 
 use super::certificates::DAYS;
 use super::report::{Diagnosis, Kind};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidelog_client::{Client, ClientError};
-use tidelog_wire::access::{Acl, Effect, Principal};
+use tidelog_messages::access::{Acl, Effect, Principal};
 
 use super::report::Report;
 

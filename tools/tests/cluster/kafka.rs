@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use tidelog_wire::kafka::{Request, Response, decode_response, encode_request};
+use tidelog_messages::kafka::{Request, Response, decode_response, encode_request};
 
 use super::Cluster;
 

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::process::Stdio;
 
 use serde_json::{Value, json};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, Request, Response, SyncGroupRequest,
     SyncGroupRequestAssignment,
 };

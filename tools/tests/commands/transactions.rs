@@ -1,12 +1,12 @@
 //! `tidelog transaction`, and how `consume` and `channel describe` show transactions.
 
 use serde_json::json;
-use tidelog_wire::batch::{Codec, ProducerStamp};
-use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, Request, Response,
     TopicProduceData,
 };
+use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use crate::cluster::{Cluster, Kafka};

@@ -122,7 +122,7 @@ fn a_channel_with_a_start_offset_of_0_restarts_its_offsets() {
         write(&client, &values("new", 50)).await;
         let log = client.log(CHANNEL, 0).await.unwrap();
         assert_eq!(
-            client.offset_at(CHANNEL, log, tidelog_wire::protocol::OffsetSpec::Latest).await.unwrap(),
+            client.offset_at(CHANNEL, log, tidelog_messages::protocol::OffsetSpec::Latest).await.unwrap(),
             Offset(50)
         );
         let beyond = consumer(&client, Start::Offset(Offset(100))).await.poll().await;

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use tidelog_client::{Client, ClientOptions, Profile};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret,
 };
-use tidelog_wire::protocol;
+use tidelog_messages::protocol;
 
 use crate::cluster::{Cluster, Kafka, output};
 

@@ -15,13 +15,13 @@ use serde::Deserialize;
 use serde_json::Value;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_tls::Authority;
-use tidelog_tools::local::{Layout, Shape};
-use tidelog_wire::ids::ClusterId;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, FetchPartition, FetchRequest, FetchTopic, PartitionProduceData, ProduceRequest, Request,
     Response, TopicProduceData,
 };
+use tidelog_tls::Authority;
+use tidelog_tools::local::{Layout, Shape};
+use tidelog_wire::ids::ClusterId;
 
 use crate::cluster::{Cluster, Kafka, TIMEOUT, number, output};
 use crate::operations::restored_clients::{logs_in, require_logins};

@@ -13,15 +13,16 @@ const PAGES: &str = "docs/errors/";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
-const RANGES: [(&str, &[&str]); 15] = [
+const RANGES: [(&str, &[&str]); 16] = [
     ("engine", &["E01", "E02", "E19", "E26"]),
     // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
     ("consensus", &["E11", "E12", "E13", "E21"]),
     ("state", &["E12", "E18", "E19", "E24"]),
     ("node", &["E11", "E12", "E13", "E19"]),
     ("tls", &["E14"]),
+    ("wire", &["E15"]),
     // E3118: the client and the operations both report an answer of the wrong kind.
-    ("wire", &["E15", "E3118"]),
+    ("messages", &["E15", "E3118"]),
     ("archive", &["E16"]),
     ("schemas", &["E17"]),
     ("oidc", &["E27"]),

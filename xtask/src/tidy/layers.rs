@@ -5,19 +5,20 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 23] = [
+const LAYERS: &[(&str, &[&str])] = &[
     ("wire", &[]),
-    ("tls", &["wire"]),
+    ("messages", &["wire"]),
+    ("tls", &["messages", "wire"]),
     ("engine", &["wire"]),
     ("archive", &["engine", "wire"]),
     ("schemas", &[]),
     ("oidc", &[]),
     ("consensus", &["engine", "tls", "wire"]),
-    ("state", &["archive", "consensus", "engine", "tls", "wire"]),
-    ("node", &["archive", "consensus", "engine", "state", "tls", "wire"]),
-    ("broker", &["archive", "consensus", "engine", "node", "state", "tls", "wire"]),
-    ("mirror", &["broker", "engine", "node", "state", "wire"]),
-    ("operations", &["archive", "engine", "node", "state", "wire"]),
+    ("state", &["archive", "consensus", "engine", "messages", "tls", "wire"]),
+    ("node", &["archive", "consensus", "engine", "messages", "state", "tls", "wire"]),
+    ("broker", &["archive", "consensus", "engine", "messages", "node", "state", "tls", "wire"]),
+    ("mirror", &["broker", "engine", "messages", "node", "state", "wire"]),
+    ("operations", &["archive", "engine", "messages", "node", "state", "wire"]),
     (
         "frontends",
         &[
@@ -26,6 +27,7 @@ const LAYERS: [(&str, &[&str]); 23] = [
             "consensus",
             "engine",
             "kafka-client",
+            "messages",
             "mirror",
             "node",
             "oidc",
@@ -36,18 +38,47 @@ const LAYERS: [(&str, &[&str]); 23] = [
             "wire",
         ],
     ),
-    ("kafka-client", &["tls", "wire"]),
-    ("client", &["tls", "wire"]),
-    ("tools", &["archive", "client", "engine", "kafka-client", "node", "operations", "state", "tls", "wire"]),
+    ("kafka-client", &["messages", "tls", "wire"]),
+    ("client", &["messages", "tls", "wire"]),
+    (
+        "tools",
+        &[
+            "archive",
+            "client",
+            "engine",
+            "kafka-client",
+            "messages",
+            "node",
+            "operations",
+            "state",
+            "tls",
+            "wire",
+        ],
+    ),
     (
         "testing/sim",
-        &["archive", "broker", "consensus", "engine", "node", "operations", "pairs", "state", "tls", "wire"],
+        &[
+            "archive",
+            "broker",
+            "consensus",
+            "engine",
+            "messages",
+            "node",
+            "operations",
+            "pairs",
+            "state",
+            "tls",
+            "wire",
+        ],
     ),
-    ("testing/sim-mirror", &["broker", "engine", "mirror", "node", "operations", "sim", "state", "wire"]),
+    (
+        "testing/sim-mirror",
+        &["broker", "engine", "messages", "mirror", "node", "operations", "sim", "state", "wire"],
+    ),
     ("testing/crash", &["archive", "consensus", "engine", "state", "wire"]),
-    ("testing/chaos", &["client", "engine", "pairs", "tls", "tools", "wire"]),
+    ("testing/chaos", &["client", "engine", "messages", "pairs", "tls", "tools", "wire"]),
     ("testing/pairs", &[]),
-    ("benches", &["client", "engine", "frontends", "tls", "tools", "wire"]),
+    ("benches", &["client", "engine", "frontends", "messages", "tls", "tools", "wire"]),
     ("xtask", &[]),
 ];
 
@@ -89,7 +120,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
 }
 
 fn check_manifests(tree: &Tree, report: &mut Report) {
-    for (folder, allowed) in LAYERS {
+    for &(folder, allowed) in LAYERS {
         let manifest = format!("{folder}/Cargo.toml");
         let Some(text) = tree.text(&manifest) else { continue };
         let mut in_dev_dependencies = false;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_engine::seeded;
+use tidelog_messages::access::{Attributes, Principal};
 use tidelog_state::groups::Opaque;
-use tidelog_wire::access::{Attributes, Principal};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 

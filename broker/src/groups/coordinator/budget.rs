@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::{
     ALL_MEMBERSHIP_BYTES_MAX, CLAIMS_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerCommand,
     ConsumerGroup, ConsumerState, offset_bytes,
 };
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 
 use crate::fairness::{Budget, Budgets, Share};

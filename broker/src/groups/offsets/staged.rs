@@ -10,15 +10,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_state::command::{LOGS_PER_ENTRY_MAX, MetaCommand};
-use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
-use tidelog_state::transactions::{Joined, TransactionRefusal};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ErrorCode, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequestGroup,
     OffsetFetchResponseGroup, TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
 };
+use tidelog_state::command::{LOGS_PER_ENTRY_MAX, MetaCommand};
+use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
+use tidelog_state::transactions::{Joined, TransactionRefusal};
+use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 
 use super::{Offsets, fail_accepted};
 use crate::error::{BrokerError, not_ready};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_wire::ids::{Generation, LogId, Partition};
-use tidelog_wire::kafka::ErrorCode;
 
 use super::{LIMITS, fail_over, join, sender};
 use crate::groups::consumer::ConsumerProtocolGroup;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::Membership;
 use tidelog_wire::ids::{Generation, LogId};
-use tidelog_wire::kafka::ErrorCode;
 
 use super::{LIMITS, save, sender};
 use crate::groups::group::Group;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribedConsumerGroup, ErrorCode,
     TopicPartitions,
 };
-use tidelog_wire::protocol::{AccessRequest, Answer, ConsumerRequest};
+use tidelog_messages::protocol::{AccessRequest, Answer, ConsumerRequest};
 
 use super::node::{CLIENT, NO_MEMBER, at, commit, committed, create, described, fetch, join, start};
 use crate::test_node::{LIMITS, acl, change_access};

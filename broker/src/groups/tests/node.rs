@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{Offset, RaftIndex};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     DescribedGroup, ErrorCode, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol,
     JoinGroupResponse, MemberIdentity, OffsetCommitRequest, OffsetCommitRequestPartition,
     OffsetCommitRequestTopic, OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
     OffsetFetchRequestGroup, OffsetFetchResponseGroup, SyncGroupRequest, SyncGroupRequestAssignment,
 };
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, Commit, ConsumerGroupSummary, ConsumerPartitionInfo, ConsumerRequest, NewChannel,
 };
+use tidelog_wire::ids::{Offset, RaftIndex};
 
 use crate::test_node::{GROUP, LIMITS, TestNode};
 use crate::{Broker, BrokerError, ChannelRef, ClientInfo, JoinOptions};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::kafka::{ErrorCode, JoinGroupResponse};
+use tidelog_messages::kafka::{ErrorCode, JoinGroupResponse};
 
 use super::{LIMITS, fail_over, join, sender};
 use crate::groups::classic::ClassicGroup;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::Membership;
-use tidelog_wire::kafka::ErrorCode;
 
 use super::{LIMITS, join, save, sender};
 use crate::groups::group::Group;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::{MEMBERSHIP_BYTES_MAX, Membership, Opaque};
-use tidelog_wire::kafka::ErrorCode;
 
 use super::{LIMITS, join, sender};
 use crate::groups::messages::{Reply, Ticket};

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    Answer, BalanceAnswer, BalanceConcerns, BalanceRequest, Health, HotPartition, Request,
+};
 use tidelog_node::placement;
 use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_state::cluster::BalanceChange;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
-use tidelog_wire::protocol::{
-    Answer, BalanceAnswer, BalanceConcerns, BalanceRequest, Health, HotPartition, Request,
-};
 
 use super::{AGE_MAX, REPORTS_MAX};
 use crate::channels::Channels;

@@ -41,8 +41,8 @@ mod zones;
 
 use std::cmp::Reverse;
 
+use tidelog_messages::protocol::{FindingKind, GroupHealth, Health, Level, LossBudget};
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::{FindingKind, GroupHealth, Health, Level, LossBudget};
 
 use super::survey::Survey;
 use losses::NewLoss;

@@ -5,9 +5,9 @@
 
 use std::fmt::Display;
 
+use tidelog_messages::protocol::{LimitUse, NextStep};
 use tidelog_node::runtime::Stall;
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::protocol::{LimitUse, NextStep};
 
 use crate::access::tokens::StaleKeys;
 

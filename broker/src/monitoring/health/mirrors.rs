@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::protocol::{Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request};
+use tidelog_messages::protocol::{Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request};
 
 use crate::monitoring::Monitoring;
 

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
+use tidelog_messages::protocol::{
+    CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitUse, NextStep, NodeReport, ReplicaReport,
+};
 use tidelog_node::runtime::{ApplyHangs, NodeHandle};
 use tidelog_state::access::{ACLS_MAX, USERS_MAX};
 use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX};
 use tidelog_state::groups::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerState};
 use tidelog_state::machine::{COORDINATOR_BYTES_MAX, Catalogue};
 use tidelog_state::transactions::{PARTS_MAX, TransactionState};
+use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitUse, NextStep,
-    NodeReport, ReplicaReport,
-};
 
 use super::limit_kinds::{share, stale_keys, stall};
 use crate::cluster::views::group_info;

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::{
+    Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, OpenRecords,
+    Presence, ReplicaReport,
+};
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_state::channels::{AUTO_COPIES, Channel};
 use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Replication, Want, odd};
 use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{
-    Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, OpenRecords,
-    Presence, ReplicaReport,
-};
 
 use super::mirrors::KnownMirrors;
 use crate::cluster::views::member_node;

@@ -1,14 +1,15 @@
 //! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
 
+use tidelog_messages::protocol::{
+    ArchiveReport, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill, FindingKind, LimitUse,
+    LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
+};
 use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::cluster::{BalanceChange, NodeRecord, Replication};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
-use tidelog_wire::protocol::{
-    ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill,
-    FindingKind, LimitUse, LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
-};
 
 use super::*;
 
@@ -591,7 +592,7 @@ fn the_notice_of_a_drained_node_names_unused_groups_too() {
 
 #[test]
 fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_for_that() {
-    use tidelog_wire::protocol::{
+    use tidelog_messages::protocol::{
         Affected, CopyState, MirrorConcern, MirrorConcernKind, MirrorLag, MirrorSpec, MirrorState,
         MirrorStatus,
     };

@@ -1,11 +1,11 @@
 //! The balance as metrics. Only the leader of the meta group has samples of the loads.
 
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_messages::protocol::NodeLoad;
 use tidelog_node::placement::is_settled;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::NodeLoad;
 
 use super::samples::{Samples, label};
 use crate::cluster::balance::node_loads;

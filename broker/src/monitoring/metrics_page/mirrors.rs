@@ -3,8 +3,8 @@
 //! Only operators create mirrors, and no label names a channel. So a source cannot add series.
 
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_messages::protocol::{CopyState, MirrorState, MirrorStatus};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{CopyState, MirrorState, MirrorStatus};
 
 use super::samples::{Samples, label};
 

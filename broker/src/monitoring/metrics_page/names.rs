@@ -10,11 +10,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_messages::protocol::{GroupLag, GroupState, Health, ReplicaSize, Traffic};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::Generation;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{GroupLag, GroupState, Health, ReplicaSize, Traffic};
 
 use super::samples::{Label, Samples, label};
 use crate::monitoring::usage::lag::OwnLags;

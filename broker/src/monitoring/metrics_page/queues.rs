@@ -4,9 +4,9 @@
 //! The others are folded into one, whose group and channel are `(other)`.
 
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_messages::protocol::{QueueTotals, StuckCause};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{QueueTotals, StuckCause};
 
 use super::names::OTHER;
 use super::samples::{Label, Samples, label};

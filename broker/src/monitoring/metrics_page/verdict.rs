@@ -4,8 +4,8 @@
 //! query tells "none" from "unknown".
 
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_messages::protocol::{FindingKind, Health, Level, Presence};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{FindingKind, Health, Level, Presence};
 
 use super::samples::{Sample, Samples, label};
 

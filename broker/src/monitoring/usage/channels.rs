@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_engine::log::OldSegments;
+use tidelog_messages::protocol::{
+    Answer, ChannelUsage, ReplicaSize, Request, Traffic, UsageAnswer, UsageRequest,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
-use tidelog_wire::protocol::{
-    Answer, ChannelUsage, ReplicaSize, Request, Traffic, UsageAnswer, UsageRequest,
-};
 use tokio::sync::Mutex;
 
 use super::cache::{ANSWER_WITHIN, Cache};

@@ -2,14 +2,14 @@
 //!
 //! Each node filters its own list, so a filter also finds what an unfiltered answer has no space for.
 
+use tidelog_messages::protocol::{
+    Answer, CLIENTS_LISTED_MAX, ClientConnection, ConnectionFilter, ConnectionList, Request, UsageAnswer,
+    UsageRequest,
+};
 use tidelog_state::cluster::NodeState;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    Answer, CLIENTS_LISTED_MAX, ClientConnection, ConnectionFilter, ConnectionList, Request, UsageAnswer,
-    UsageRequest,
-};
 
 use super::cache::ANSWER_WITHIN;
 use crate::error::{BrokerError, invalid_request, not_ready};

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::metrics::Buckets;
+use tidelog_messages::protocol::{
+    Answer, Request, SAMPLE_SECONDS, Sample, Traffic, UsageAnswer, UsageRequest,
+};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::protocol::{Answer, Request, SAMPLE_SECONDS, Sample, Traffic, UsageAnswer, UsageRequest};
 
 use super::cache::{ANSWER_WITHIN, Cache};
 use crate::counts::FrontEndCounts;

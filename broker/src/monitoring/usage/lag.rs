@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tidelog_node::runtime::NodeHandle;
-use tidelog_wire::ids::{Generation, GroupId, NodeId};
-use tidelog_wire::limits::MIB;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, PartitionLag, ReadPosition, Request,
     Unread, UsageAnswer, UsageRequest,
 };
+use tidelog_node::runtime::NodeHandle;
+use tidelog_wire::ids::{Generation, GroupId, NodeId};
+use tidelog_wire::limits::MIB;
 
 use super::cache::{ANSWER_WITHIN, Cache};
 use crate::error::BrokerError;

@@ -12,14 +12,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_messages::protocol::{
+    Answer, QueueTotals, QueueUsage, ReadPosition, Request, StuckCause, StuckQueues, SubscriptionUsage,
+    UsageAnswer, UsageRequest,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::{Offset, QueueId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
-    Answer, QueueTotals, QueueUsage, ReadPosition, Request, StuckCause, StuckQueues, SubscriptionUsage,
-    UsageAnswer, UsageRequest,
-};
 
 use super::cache::{ANSWER_WITHIN, Cache};
 use super::lag::LIST_BYTES_MAX;
@@ -369,8 +369,8 @@ pub(super) fn visible(all: &[SubscriptionUsage], may_see: impl Fn(&str, &str) ->
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::QueueInfo;
     use tidelog_wire::ids::{LogId, Partition};
-    use tidelog_wire::protocol::QueueInfo;
 
     use super::*;
 

@@ -10,14 +10,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidelog_node::runtime::NodeHandle;
-use tidelog_state::channels::Channel;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Generation, NodeId};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     Answer, CLIENTS_LISTED_MAX, ChannelReaders, NodeReaders, QueueTotals, Reader, ReaderKind, Request,
     UsageAnswer, UsageRequest,
 };
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::Channel;
+use tidelog_wire::ids::{Generation, NodeId};
 
 use super::cache::ANSWER_WITHIN;
 use super::connections::{listed, merged};

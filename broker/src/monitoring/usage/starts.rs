@@ -1,7 +1,7 @@
 //! What holds the start of each log of a channel. The leader of each log knows that.
 
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::protocol::{Answer, HeldStart, Holder, LogStarts, Request, UsageAnswer, UsageRequest};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{Answer, HeldStart, Holder, LogStarts, Request, UsageAnswer, UsageRequest};
 
 use super::cache::ANSWER_WITHIN;
 use crate::channels::settings::existing;

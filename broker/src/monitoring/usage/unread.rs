@@ -18,12 +18,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_archive::ArchiveReader;
 use tidelog_engine::log::LogReader;
+use tidelog_messages::protocol::{
+    Answer, POSITIONS_PER_REQUEST_MAX, ReadPosition, Request, Unread, UsageAnswer, UsageRequest,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
-use tidelog_wire::protocol::{
-    Answer, POSITIONS_PER_REQUEST_MAX, ReadPosition, Request, Unread, UsageAnswer, UsageRequest,
-};
 use tidelog_wire::records::TransactionEnd;
 use tokio::sync::Semaphore;
 

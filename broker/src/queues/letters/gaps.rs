@@ -15,15 +15,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, LetterGaps, QueueAnswer, QueueRequest, Request,
+};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::goal_sum;
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
-use tidelog_wire::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, LetterGaps, QueueAnswer, QueueRequest, Request,
-};
 use tokio::sync::Mutex;
 
 use super::lost::{read_exposed, with_dead_letters};

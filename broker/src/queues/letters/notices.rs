@@ -3,12 +3,12 @@
 //! The first six headers of a notice are those of KIP-1191. Only a letter with the whole record has the record's time.
 
 use bytes::Bytes;
+use tidelog_messages::protocol::FailureReport;
 use tidelog_state::channels::Channel;
 use tidelog_state::queues::Failure;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
 use tidelog_wire::ids::{LeaderEpoch, Offset, Partition, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed, Record, RecordHeader};
 
 /// Precedes the name of each header of a notice.

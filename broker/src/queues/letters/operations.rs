@@ -9,17 +9,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_state::cluster::events::quoted;
-use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{DeadLetter, Letter, Queue, RecordState};
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, OffsetSpec,
     QueueAnswer, QueueRequest, Request, Settled,
 };
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{DeadLetter, Letter, Queue, RecordState};
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::records::{Record, Records};
 
 use super::notices::{alone, names, only_notice, reason, report};

@@ -7,11 +7,11 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use tidelog_engine::encryption::{KeyError, Zeroizing};
+use tidelog_messages::protocol::FailureReport;
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::FailureReport;
 
 use crate::context::CURRENT_MAX;
 

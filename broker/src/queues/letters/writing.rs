@@ -21,15 +21,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_engine::seeded;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
-use tidelog_wire::access::Operation;
 use tidelog_wire::batch::{HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_HEADERS_MAX};
-use tidelog_wire::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
 use tidelog_wire::records::Record;
 
 use super::notices::{self, Dead, has_copy, notice, only_notice, original, with_copy, without_value};

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::{Holder, QueueKey, Queues, RecordState};
-use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
-use tidelog_wire::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};
 use tokio::sync::watch;
 
 use crate::error::BrokerError;

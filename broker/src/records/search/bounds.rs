@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Partition};
-use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, LogBounds, Request, Search, SearchAnswer, SearchPosition, SearchRequest,
 };
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Partition};
+use tidelog_wire::lengths::narrow;
 
 use crate::error::BrokerError;
 use crate::place;

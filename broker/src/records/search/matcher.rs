@@ -4,10 +4,10 @@
 //! these leave the result open, or if the record is returned.
 
 use memchr::memmem::Finder;
+use tidelog_messages::protocol::{BrowsedRecord, Decoded, Excerpt, FoundRecord, RecordFilter};
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, KIB, MIB};
-use tidelog_wire::protocol::{BrowsedRecord, Decoded, Excerpt, FoundRecord, RecordFilter};
 use tidelog_wire::records::BorrowedRecord;
 
 use crate::error::{BrokerError, invalid_request};

@@ -9,13 +9,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use tidelog_wire::ids::{LogId, NodeId, Offset, Partition};
-use tidelog_wire::lengths::narrow;
-use tidelog_wire::limits::MIB;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     LogBounds, NextTime, Remainder, Scan, ScanItem, Scanned, Search, SearchPage, SearchPosition, SearchStart,
     UnavailablePartitions,
 };
+use tidelog_wire::ids::{LogId, NodeId, Offset, Partition};
+use tidelog_wire::lengths::narrow;
+use tidelog_wire::limits::MIB;
 
 use super::scan::PAGE_BYTES_MAX;
 use crate::error::BrokerError;

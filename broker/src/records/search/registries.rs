@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, Decoded, RecordFilter, Request, Search, SearchAnswer, SearchPosition, SearchRequest,
 };
+use tidelog_wire::ids::NodeId;
 
 use crate::records::Records;
 use crate::records::schemas::{Decoder, RecordPart};

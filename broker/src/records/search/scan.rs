@@ -14,12 +14,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{Scan, ScanItem, Scanned, SearchGap};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::limits::{KIB, MIB};
-use tidelog_wire::protocol::{Scan, ScanItem, Scanned, SearchGap};
 use tidelog_wire::records::{BorrowedRecord, Records as BatchRecords, RecordsError};
 
 use super::matcher::{self, Match, Matcher};

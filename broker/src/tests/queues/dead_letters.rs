@@ -1,12 +1,12 @@
 //! Dead letters: their reports, their copies, and what operators do with them.
 
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_messages::protocol::FailureReport;
 use tidelog_state::command::Command;
 use tidelog_state::logs::LogCommand;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::queues::{Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, Unfinished};
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::protocol::FailureReport;
 
 use super::*;
 use DeadLetterAction::{Discard, Retry};

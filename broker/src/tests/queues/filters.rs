@@ -1,6 +1,6 @@
 //! Filters on a header, and what `retention.finished` keeps of the skipped records.
 
-use tidelog_wire::protocol::FindingKind;
+use tidelog_messages::protocol::FindingKind;
 
 use super::*;
 use crate::tests::queue_usage::{eventually, finding, no_finding};

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use tidelog_wire::protocol::Retry;
+use tidelog_messages::protocol::Retry;
 
 use super::*;
 

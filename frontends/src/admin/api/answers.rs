@@ -6,12 +6,12 @@ use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::Readiness;
-use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, TimestampMs};
-use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     self, BrowsedRecord, ChannelState, ChannelUsage, ConsumerMemberInfo, FailureReport, GroupLag, QueueInfo,
     Sample, SettingInfo, SubscriptionUsage,
 };
+use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::requests::{Permission, Quota};
 use crate::admin::operations::QueuedRecord;

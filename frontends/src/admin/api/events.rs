@@ -14,8 +14,8 @@ use axum::body::Body;
 use axum::response::IntoResponse as _;
 use serde::Serialize;
 use serde_json::json;
+use tidelog_messages::protocol::{FoundRecord, Search, SearchPosition};
 use tidelog_wire::ids::Partition;
-use tidelog_wire::protocol::{FoundRecord, Search, SearchPosition};
 
 use super::Call;
 use super::handlers::Answered;

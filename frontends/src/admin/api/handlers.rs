@@ -10,15 +10,15 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use tidelog_broker::{Broker, BrokerError, Isolation};
-use tidelog_operations::reset_offsets::{Reset, ResetTo};
-use tidelog_wire::access::{Acl, Effect, Operation, ResourceKind};
-use tidelog_wire::ids::{LogId, Offset, TimestampMs};
-use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Acl, Effect, Operation, ResourceKind};
+use tidelog_messages::protocol::{
     BalanceRequest, BrowseFrom, Browsed, ConnectionFilter, ConsumerPartitionInfo, DeadLetterAction,
     DeadLetterInfo, EventsRequest,
 };
-use tidelog_wire::quotas::{Entity, Rates};
+use tidelog_messages::quotas::{Entity, Rates};
+use tidelog_operations::reset_offsets::{Reset, ResetTo};
+use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::narrow;
 
 pub(super) use super::appends::{append_batch, append_raw, produce};
 pub(super) use super::events::follow_records;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::{Broker, BrokerError, LockedJob, QueueGateway};
+use tidelog_messages::protocol::{AcknowledgeType, FailureReport, FoundRecord};
 use tidelog_wire::ids::Generation;
 use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol::{AcknowledgeType, FailureReport, FoundRecord};
 
 use super::Call;
 use super::handlers::{Answered, done, shown};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidelog_messages::protocol::{Search, SearchPosition};
 use tidelog_wire::ids::{Generation, Offset, Partition};
-use tidelog_wire::protocol::{Search, SearchPosition};
 
 use super::Call;
 use super::handlers::{Answered, done, shown};

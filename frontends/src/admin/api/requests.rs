@@ -4,9 +4,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::quotas::RATE_MAX;
 use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, TimestampMs};
-use tidelog_wire::quotas::RATE_MAX;
 
 use crate::admin::operations::{COMPARED_MAX, QueuedRecord};
 

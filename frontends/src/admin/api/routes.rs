@@ -6,7 +6,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use tidelog_broker::{Broker, ClusterView, Later};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     BalancePlan, ChannelReaders, ConnectionList, EventPage, GroupLags, Health, MirrorStatus, QueueUsage,
     ReplicaProgress,
 };

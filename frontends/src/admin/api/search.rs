@@ -9,11 +9,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchGap, SearchPage, SearchStart,
     UnavailablePartitions,
 };
+use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 
 use super::offsets::NextOffset;
 use super::requests::IsolationName;

@@ -8,8 +8,8 @@
 use std::fmt::Write as _;
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::Excerpt;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::Excerpt;
 
 use super::text;
 

@@ -9,8 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use maud::{Markup, PreEscaped, html};
 use plotters::coord::Shift;
 use plotters::prelude::*;
+use tidelog_messages::protocol::{SAMPLE_SECONDS, Sample};
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::protocol::{SAMPLE_SECONDS, Sample};
 
 use super::text;
 

@@ -26,7 +26,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use serde_json::{Value, json};
-use tidelog_wire::access::Attributes;
+use tidelog_messages::access::Attributes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 

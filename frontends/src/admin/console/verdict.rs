@@ -4,8 +4,8 @@
 
 use maud::{Markup, html};
 use tidelog_broker::{Readiness, Stage};
+use tidelog_messages::protocol::{Finding, Health, Level, LossBudget, NextStep, Presence};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Finding, Health, Level, LossBudget, NextStep, Presence};
 
 use super::text;
 use super::visit::{link, region, within};

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::{Event, GroupState, Level};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Event, GroupState, Level};
 
 use super::visit::{Page, Visit, link};
 use super::{contents, text};

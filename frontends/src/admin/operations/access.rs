@@ -1,9 +1,9 @@
 //! Users and permissions. Their lists need a login too, because a failed login must not reveal which users exist.
 
 use tidelog_broker::{Broker, Principal};
+use tidelog_messages::access::{Acl, Effect, InvalidAccess, Operation};
+use tidelog_messages::protocol::{AccessRequest, Answer, Request};
 use tidelog_tls::scram;
-use tidelog_wire::access::{Acl, Effect, InvalidAccess, Operation};
-use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 
 use super::call;
 use crate::admin::caller::HttpCaller;

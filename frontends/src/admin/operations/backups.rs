@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_archive::{Archive, ArchiveError, ArchiveId, Backup, BackupName, remote};
 use tidelog_broker::BrokerError;
-use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_wire::ids::TimestampMs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

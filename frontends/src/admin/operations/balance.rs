@@ -1,6 +1,6 @@
 //! The balance of the cluster: its plan, the loads, its settings, drains, and the number of replicas of a channel.
 
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, BalanceAnswer, BalancePlan, BalanceRequest, NodeLoad, ReplicaProgress, Request,
 };
 

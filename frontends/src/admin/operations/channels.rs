@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::{Broker, BrokerError, SettingChange};
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, LogStarts, NewChannel, OffsetSpec,
     Request, SettingInfo, UsageAnswer, UsageRequest,
 };
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 use super::call;
 use crate::admin::caller::HttpCaller;

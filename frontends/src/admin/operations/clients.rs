@@ -1,7 +1,9 @@
 //! The name of the cluster, its connections, and the readers of a channel.
 
+use tidelog_messages::protocol::{
+    ChannelReaders, ConnectionFilter, ConnectionList, UsageAnswer, UsageRequest,
+};
 use tidelog_wire::cluster_name::ClusterName;
-use tidelog_wire::protocol::{ChannelReaders, ConnectionFilter, ConnectionList, UsageAnswer, UsageRequest};
 
 use super::may_see_users;
 use crate::admin::caller::HttpCaller;

@@ -5,13 +5,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
-use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, QueueAnswer, QueueRequest,
     Request,
 };
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::call;
 use super::channels::{find_channel, log_end};

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, Isolation};
+use tidelog_messages::protocol::{Search, SearchPage, SearchStart};
 use tidelog_wire::ids::{LogId, Partition};
-use tidelog_wire::protocol::{Search, SearchPage, SearchStart};
 use tokio::time::Instant;
 
 use crate::admin::caller::HttpCaller;

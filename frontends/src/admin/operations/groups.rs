@@ -10,12 +10,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
+use tidelog_messages::protocol::{
+    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, Request, UsageAnswer, UsageRequest,
+};
 use tidelog_operations::AdminClient;
 use tidelog_operations::reset_offsets::{self, Kind, Plan, PlannedOffset, Reset, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
-use tidelog_wire::protocol::{
-    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, Request, UsageAnswer, UsageRequest,
-};
 
 use super::call;
 use super::channels::{channel_names, find_channel, log_end, log_of};

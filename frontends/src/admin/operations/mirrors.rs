@@ -1,7 +1,7 @@
 //! The state of mirrors, and their pauses. Everything that reaches a source is left to the command line.
 
 use tidelog_broker::Broker;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request, UsageAnswer, UsageRequest,
 };
 

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Generation, Offset, Partition};
-use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     ConsumerRequest, OFFSETS_PER_REQUEST_MAX, OffsetSpec, Request, Search, SearchPosition, SearchStart,
 };
+use tidelog_wire::ids::{Generation, Offset, Partition};
+use tidelog_wire::lengths::narrow;
 
 use super::call;
 use super::channels::{find_channel, log_end, log_of};

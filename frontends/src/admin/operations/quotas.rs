@@ -1,7 +1,7 @@
 //! Quotas. Their list needs a login too, because it names users.
 
-use tidelog_wire::protocol::{AccessRequest, Request};
-use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
+use tidelog_messages::protocol::{AccessRequest, Request};
+use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 
 use super::call;
 use crate::admin::caller::HttpCaller;

@@ -1,8 +1,8 @@
 //! A page of the records of one partition.
 
 use tidelog_broker::Isolation;
+use tidelog_messages::protocol::{Answer, BrowseFrom, BrowseRequest, Browsed, Request};
 use tidelog_wire::ids::{Generation, LogId, Partition};
-use tidelog_wire::protocol::{Answer, BrowseFrom, BrowseRequest, Browsed, Request};
 
 use super::call;
 use super::channels::{find_channel, log_of};

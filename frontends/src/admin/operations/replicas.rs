@@ -12,10 +12,10 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use tidelog_broker::Broker;
-use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{Answer, OffsetSpec, PartitionInfo, Request};
 use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset, Partition};
 use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol::{Answer, OffsetSpec, PartitionInfo, Request};
 use tokio::time::{Instant, timeout_at};
 
 use super::channels::find_channel;

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use tidelog_broker::Broker;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::protocol::{Answer, FoundRecord, Request, Search, SearchAnswer, SearchPage, SearchRequest};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
+    Answer, FoundRecord, Request, Search, SearchAnswer, SearchPage, SearchRequest,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::call;

@@ -1,10 +1,10 @@
 //! Share groups: list and describe.
 
-use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Answer, ConsumerMemberInfo, QueueAnswer, QueueInfo, QueueRequest, QueueUsage, Request, SettingInfo,
     SubscriptionUsage, UsageAnswer, UsageRequest,
 };
+use tidelog_wire::ids::LogId;
 
 use super::call;
 use super::channels::channel_names;

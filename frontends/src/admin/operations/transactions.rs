@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{
     Answer, OpenRecords, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
     TransactionRequest,
 };

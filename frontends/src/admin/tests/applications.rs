@@ -1,9 +1,9 @@
 //! What applications do over HTTP: wait, follow, commit offsets, and work on jobs.
 
 use tidelog_broker::test_node::{TIMEOUT, acl, batch_of, begin_transaction, change_access, set_quota};
+use tidelog_messages::protocol::AccessRequest;
+use tidelog_messages::quotas::Rates;
 use tidelog_wire::ids::{LogId, Offset, Partition};
-use tidelog_wire::protocol::AccessRequest;
-use tidelog_wire::quotas::Rates;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::time::timeout;
 

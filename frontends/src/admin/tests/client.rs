@@ -11,9 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tidelog_broker::test_node::{CLUSTER, LIMITS, acl, change_access};
+use tidelog_messages::protocol::AccessRequest;
 use tidelog_tls::{HostAuthority, PemFile, scram};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::AccessRequest;
 use tokio_rustls::TlsConnector;
 
 use super::super::api::routes::{Content, Route};

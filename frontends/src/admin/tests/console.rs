@@ -1,8 +1,8 @@
 //! The console over HTTP, as a browser without JavaScript uses it. `cargo xtask console` tests it in Chromium.
 
 use tidelog_broker::test_node::{batch_of, begin_transaction};
+use tidelog_messages::protocol::ConsumerRequest;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::ConsumerRequest;
 
 use super::super::stall::Socket;
 use super::*;

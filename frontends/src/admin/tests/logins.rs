@@ -1,7 +1,7 @@
 //! Who may do what, and how sessions end.
 
 use tidelog_broker::test_node::{LIMITS, acl, change_access};
-use tidelog_wire::protocol::AccessRequest;
+use tidelog_messages::protocol::AccessRequest;
 
 use super::super::api::routes::{Needs, Route};
 use super::super::logins::SESSIONS_PER_USER_MAX;
@@ -243,7 +243,7 @@ async fn the_readers_of_a_channel_name_users_only_after_a_login() {
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("describe", "cluster"), ("describe", "channel:*")]).await;
     let generation = console::create(&served, "orders", 1).await[0].generation;
-    let http = tidelog_wire::protocol::ClientProtocol::Http;
+    let http = tidelog_messages::protocol::ClientProtocol::Http;
     let reader = served.broker.list_connection(http, ([10, 0, 0, 7], 1).into());
     reader.note_fetch(generation);
     for (client, listed) in [(served.client(), 0), (served.client().logged_in("ops", "secret").await, 1)] {

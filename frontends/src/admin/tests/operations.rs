@@ -4,9 +4,9 @@ use tidelog_archive::{Archive, ArchiveId, Backup, BackupLog, remote};
 use tidelog_broker::test_node::{CLUSTER, LIMITS};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::replace_file;
+use tidelog_messages::protocol::{MirrorRequest, MirrorSpec, Request};
 use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::protocol::{MirrorRequest, MirrorSpec, Request};
 
 use super::*;
 use crate::server::sources::SourceFiles;

@@ -2,8 +2,8 @@
 
 use tidelog_broker::test_node::{TIMEOUT, batch_of};
 use tidelog_broker::{ResponseBudget, Worker};
+use tidelog_messages::protocol::{AcknowledgeType, Acknowledgement, FailureReport, TakeRequest};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, FailureReport, TakeRequest};
 
 use super::console::{HOSTILE, create, submit};
 use super::*;

@@ -3,11 +3,11 @@
 //! The broker answers with the check that requests use. A resource has only the operations that mean something for its kind.
 
 use tidelog_broker::Broker;
-use tidelog_wire::access::Operation::{
+use tidelog_messages::access::Operation::{
     self, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read,
 };
-use tidelog_wire::access::ResourceKind;
-use tidelog_wire::kafka::bindings;
+use tidelog_messages::access::ResourceKind;
+use tidelog_messages::kafka::bindings;
 
 /// The client has not asked.
 const OMITTED: i32 = i32::MIN;

@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     CreatableTopicConfigs, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, ErrorCode, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
     ListConfigResourcesRequest, ListConfigResourcesResponse, ListedConfigResource,
 };
-use tidelog_wire::protocol::SettingInfo;
+use tidelog_messages::protocol::SettingInfo;
 
 use super::{metadata, node_configs};
 use crate::kafka::brokers::serving;

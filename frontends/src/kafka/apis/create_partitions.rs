@@ -1,8 +1,8 @@
 //! `CreatePartitions`: adds partitions to topics.
 
 use tidelog_broker::{Broker, BrokerError, Share};
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
     ErrorCode,
 };

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef, Channels, NewSettings};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{ChannelUuid, Generation};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse, ErrorCode,
 };
+use tidelog_messages::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
+use tidelog_wire::ids::{ChannelUuid, Generation};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
 
 use super::configs;
 use crate::kafka::KafkaSettings;

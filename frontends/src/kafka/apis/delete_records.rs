@@ -1,13 +1,13 @@
 //! `DeleteRecords`: raises the first offsets of partitions.
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::Offset;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult, ErrorCode,
 };
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_messages::protocol::OffsetSpec;
+use tidelog_wire::ids::Offset;
 
 use crate::kafka::errors;
 use crate::kafka::partitions::offset;

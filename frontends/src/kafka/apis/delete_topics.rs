@@ -1,12 +1,12 @@
 //! `DeleteTopics`: deletes topics by name or by id.
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::Generation;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse, ErrorCode,
 };
-use tidelog_wire::protocol::CHANNELS_PER_REQUEST_MAX;
+use tidelog_messages::protocol::CHANNELS_PER_REQUEST_MAX;
+use tidelog_wire::ids::Generation;
 
 use crate::kafka::errors;
 

@@ -1,6 +1,6 @@
 //! `DescribeCluster`: the brokers and the controller.
 
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse, ErrorCode, NodeEndpoint,
 };
 

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_wire::ids::Partition;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic,
 };
+use tidelog_wire::ids::Partition;
 
 use crate::kafka::errors;
 use crate::kafka::partitions::offset;

@@ -3,7 +3,7 @@
 //! The topics are ordered by name. A cursor names the first partition of the next page, so a topic that is created or
 //! deleted between two pages does not shift the others.
 
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribedPartition, DescribedTopic,
     ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponsePartition, MetadataResponseTopic,
     PartitionCursor,

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic,
     FetchableTopicResponse, PartitionData,
 };
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::records::instead_of_removed;
 
 use crate::budget::ResponseBudget;

@@ -14,8 +14,8 @@ pub(super) mod offset_fetch;
 mod tests;
 
 use tidelog_broker::{Broker, ClientInfo};
+use tidelog_messages::kafka::{ApiKey, OffsetDeleteResponse, Request, Response};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::kafka::{ApiKey, OffsetDeleteResponse, Request, Response};
 
 super::answers! {
     /// `address_of` returns the host and port that the client uses for a node.

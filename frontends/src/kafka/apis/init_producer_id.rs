@@ -1,8 +1,8 @@
 //! `InitProducerId`: ids for idempotent and transactional producers.
 
 use tidelog_broker::{Broker, BrokerError};
+use tidelog_messages::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdResponse};
 use tidelog_wire::ids::ProducerId;
-use tidelog_wire::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdResponse};
 
 use super::transactions::run;
 use crate::kafka::errors::{self, Knows};

@@ -4,12 +4,12 @@
 //! asks the same node again for 5 minutes, and librdkafka reports an error to its user.
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef, FoundOffset, OffsetQuery};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ErrorCode, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse,
 };
+use tidelog_wire::ids::{LogId, TimestampMs};
 
 use crate::kafka::errors;
 use crate::kafka::partitions::{check_epoch, isolation, offset};

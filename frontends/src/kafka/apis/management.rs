@@ -13,7 +13,7 @@ mod quotas;
 mod tests;
 
 use tidelog_broker::Broker;
-use tidelog_wire::kafka::{ApiKey, Request, Response};
+use tidelog_messages::kafka::{ApiKey, Request, Response};
 
 super::answers! {
     /// Answers a request about access or the cluster.

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef, Channels};
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{ChannelUuid, NodeId};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{
     ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic, NodeEndpoint,
 };
-use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel, PartitionInfo};
+use tidelog_messages::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel, PartitionInfo};
+use tidelog_wire::ids::{ChannelUuid, NodeId};
 
 use super::authorized;
 use crate::kafka::brokers::{controller, serving};

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef, Isolation, OffsetQuery};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LeaderEpoch, LogId};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ErrorCode, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition,
     OffsetForLeaderPartitionResult, OffsetForLeaderTopicResult,
 };
+use tidelog_wire::ids::{LeaderEpoch, LogId};
 
 use crate::kafka::errors;
 use crate::kafka::partitions::{check_epoch, offset};

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, InTransaction, Later, PartitionBatch, Produced};
-use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
+use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
 
 use super::transactions::protocol;
 use crate::kafka::brokers::{endpoints, leader_hint};

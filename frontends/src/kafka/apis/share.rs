@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, ClientInfo};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, DescribedShareGroup, ErrorCode, Request, Response, ShareGroupDescribeRequest,
     ShareGroupDescribeResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };

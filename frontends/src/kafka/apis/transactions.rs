@@ -10,12 +10,12 @@ mod tests;
 mod tools;
 
 use tidelog_broker::{Broker, Protocol, TransactionSession};
-use tidelog_wire::ids::{ProducerEpoch, ProducerId};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, ApiVersionsResponse, EndTxnRequest,
     EndTxnResponse, ErrorCode, FinalizedFeature, Request, Response, SupportedFeature, TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
 };
+use tidelog_wire::ids::{ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd;
 
 use crate::kafka::errors::{self, Knows};

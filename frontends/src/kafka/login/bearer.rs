@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, Later};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, Request, RequestHeader, Response, SaslAuthenticateResponse, decode_header, decode_request,
     encode_response_parts,
 };
-use tidelog_wire::protocol::{TokenError, TokenLogin};
+use tidelog_messages::protocol::{TokenError, TokenLogin};
 use tokio::time::Instant;
 
 use super::{Denied, Login, Mechanism, refused};

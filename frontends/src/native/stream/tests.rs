@@ -2,7 +2,7 @@ use std::collections::VecDeque;
 
 use bytes::BufMut as _;
 use proptest::prelude::*;
-use tidelog_wire::protocol::{FrameLimits, Request, encode_request};
+use tidelog_messages::protocol::{FrameLimits, Request, encode_request};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Clients over their quota. At one byte per second, no debt is paid during the test.
 
 use tidelog_broker::test_node::{TIMEOUT, set_quota};
-use tidelog_wire::quotas::Rates;
+use tidelog_messages::quotas::Rates;
 
 use super::*;
 

@@ -2,7 +2,8 @@
 
 #![expect(missing_docs, reason = "Kafka's protocol guide describes the fields")]
 
-use crate::ids::ChannelUuid;
+use tidelog_wire::ids::ChannelUuid;
+
 use crate::kafka::ErrorCode;
 use crate::kafka::table::messages;
 

@@ -3,8 +3,8 @@
 #![expect(missing_docs, reason = "Kafka's protocol guide describes the fields")]
 
 use bytes::Bytes;
+use tidelog_wire::ids::ChannelUuid;
 
-use crate::ids::ChannelUuid;
 use crate::kafka::ErrorCode;
 use crate::kafka::table::messages;
 

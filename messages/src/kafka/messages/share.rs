@@ -2,9 +2,10 @@
 
 #![expect(missing_docs, reason = "Kafka's protocol guide describes the fields")]
 
+use tidelog_wire::ids::ChannelUuid;
+
 use super::groups::{Assignment, NamedAssignment, TopicPartitions};
 use super::produce_fetch::{LeaderIdAndEpoch, NodeEndpoint};
-use crate::ids::ChannelUuid;
 use crate::kafka::table::messages;
 use crate::kafka::{Batches, ErrorCode};
 

@@ -1,10 +1,10 @@
 //! Frames, headers, and the special rules of `ApiVersions`.
 
 use bytes::Bytes;
+use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
 
 use super::{Random, Sample};
 use crate::kafka::*;
-use crate::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
 
 /// Removes the length prefix, and checks it.
 fn unprefixed(bytes: impl Into<Bytes>) -> Bytes {

@@ -1,8 +1,8 @@
 //! Random values of all field types. The macro `messages!` implements [`Sample`] for structs.
 
 use bytes::Bytes;
+use tidelog_wire::ids::ChannelUuid;
 
-use crate::ids::ChannelUuid;
 use crate::kafka::{Batches, ErrorCode, FloatBits, Secret};
 
 /// A generator of random numbers (SplitMix64). Its seed names a test case.

@@ -12,11 +12,11 @@
 //! The hash catches mistakes only. A forged token is harmless, because each step checks the permission and the offsets.
 
 use bytes::BytesMut;
+use tidelog_wire::ids::{Generation, Incarnation, Offset, TimestampMs};
+use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::murmur2::murmur2;
 
 use super::{NextTime, Remainder, Search, SearchPosition};
-use crate::ids::{Generation, Incarnation, Offset, TimestampMs};
-use crate::lengths::{narrow, wide};
-use crate::murmur2::murmur2;
 use crate::protocol::codec::put;
 
 const VERSION: u64 = 1;

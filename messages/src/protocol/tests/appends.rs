@@ -1,7 +1,8 @@
 //! The messages that release 0.2 adds for appends over HTTP.
 
+use tidelog_wire::ids::{Generation, Offset, Partition};
+
 use super::frames;
-use crate::ids::{Generation, Offset, Partition};
 use crate::protocol::{
     Answer, AppendRequest, AppendedPart, ErrorCode, ErrorReply, IdempotencyKey, Request, Retry,
 };

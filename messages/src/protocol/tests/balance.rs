@@ -1,7 +1,8 @@
 //! One message of each kind about the balance.
 
+use tidelog_wire::ids::{Generation, GroupId, NodeId};
+
 use super::{LOG, frames};
-use crate::ids::{Generation, GroupId, NodeId};
 use crate::protocol::{
     Answer, BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState,
     ErrorReply, HotPartition, NodeLoad, PlannedMove, ReplicaProgress, Request,

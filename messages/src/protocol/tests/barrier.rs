@@ -1,7 +1,8 @@
 //! One message of each kind about the barrier of a backup.
 
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+
 use super::frames;
-use crate::ids::{GroupId, RaftIndex, Term};
 use crate::protocol::{Answer, BarrierStep, ErrorReply, Request};
 
 pub(super) fn requests() -> Vec<Request> {

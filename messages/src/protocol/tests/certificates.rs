@@ -1,9 +1,12 @@
 //! One message of each kind about certificates.
 
+use tidelog_wire::certificates::{
+    CertificatePurpose, CertificateStatus, OwnCertificate, PeerCertificate, Revocation,
+};
+use tidelog_wire::ids::{CertificateId, NodeId, TimestampMs};
+
 use super::frames;
-use crate::certificates::{CertificateStatus, OwnCertificate, PeerCertificate, Revocation};
-use crate::ids::{CertificateId, NodeId, TimestampMs};
-use crate::protocol::{AccessRequest, Answer, CertificatePurpose, ErrorReply, Request};
+use crate::protocol::{AccessRequest, Answer, ErrorReply, Request};
 
 const ID: CertificateId = CertificateId(0xabcd);
 const AUTHORITY: CertificateId = CertificateId(0xca);

@@ -1,7 +1,8 @@
 //! One message of each kind about the name of the cluster, its connections and the readers of a channel.
 
+use tidelog_wire::ids::{Generation, NodeId, Partition, TimestampMs};
+
 use super::frames;
-use crate::ids::{Generation, NodeId, Partition, TimestampMs};
 use crate::protocol::*;
 
 pub(super) fn requests() -> Vec<Request> {

@@ -1,7 +1,8 @@
 //! The messages that release 0.2 adds for imports and restores.
 
+use tidelog_wire::ids::{Chain, Offset};
+
 use super::{LOG, frames};
-use crate::ids::{Chain, Offset};
 use crate::protocol::{AccessRequest, Answer, ArchivedAccess, ErrorReply, Request};
 use crate::quotas::{Entity, Rates};
 

@@ -1,8 +1,9 @@
 //! The messages with which a restore or an import uses keys.
 
+use tidelog_wire::ids::Chain;
+use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
+
 use super::{LOG, frames};
-use crate::ids::Chain;
-use crate::keys::{KeyId, MasterKeyId, WrappedKey};
 use crate::protocol::{Answer, CopyKeysRequest, ErrorReply, Request};
 
 pub(super) fn requests() -> Vec<Request> {

@@ -1,8 +1,9 @@
 //! One message of each kind about the keys of encryption.
 
+use tidelog_wire::ids::{Generation, NodeId, Offset, Partition};
+use tidelog_wire::keys::MasterKeyId;
+
 use super::{LOG, frames};
-use crate::ids::{Generation, NodeId, Offset, Partition};
-use crate::keys::MasterKeyId;
 use crate::protocol::{
     Answer, DeletedChannel, ErrorReply, KeyAnswer, KeyProblems, KeyRequest, KeyStatus, MasterKeyUse,
     PlainChannel, PlainRange, Request,

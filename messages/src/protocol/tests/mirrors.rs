@@ -1,7 +1,8 @@
 //! The messages that release 0.2 adds for mirrors.
 
+use tidelog_wire::ids::{ChannelUuid, Offset, TimestampMs};
+
 use super::{LOG, frames};
-use crate::ids::{ChannelUuid, Offset, TimestampMs};
 use crate::protocol::*;
 
 fn spec() -> MirrorSpec {

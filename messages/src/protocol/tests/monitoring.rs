@@ -1,6 +1,8 @@
 //! One message of each kind for health, events, usage and browsing, with every field set. They have golden
 //! bytes of their own. Most samples of an enum are its last variant, whose number changes with any insertion.
 
+use tidelog_wire::certificates::CertificatePurpose;
+
 use super::super::usage::{CoordinatedGroups, ReadPosition, ReplicaSize, Traffic, Unread};
 use super::*;
 

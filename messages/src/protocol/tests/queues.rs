@@ -1,7 +1,8 @@
 //! One message of each kind about work queues.
 
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
+
 use super::frames;
-use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 use crate::protocol::*;
 
 const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };

@@ -1,7 +1,8 @@
 //! One message of each kind about the starts of logs, the expiry of backups, and the time.
 
+use tidelog_wire::ids::{Generation, GroupId, Offset, Partition, TimestampMs};
+
 use super::frames;
-use crate::ids::{Generation, GroupId, Offset, Partition, TimestampMs};
 use crate::protocol::{
     Answer, BackupStep, ErrorReply, HealthRequest, HeldStart, Holder, LogStarts, Request, UsageAnswer,
     UsageRequest,

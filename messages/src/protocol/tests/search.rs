@@ -1,7 +1,8 @@
 //! The messages and tokens of searches, which release 0.2 adds.
 
+use tidelog_wire::ids::{Generation, Incarnation, Offset, Partition, TimestampMs};
+
 use super::{LOG, frames};
-use crate::ids::{Generation, Incarnation, Offset, Partition, TimestampMs};
 use crate::protocol::*;
 
 fn position() -> SearchPosition {

@@ -1,7 +1,8 @@
 //! One message of each kind about transactions.
 
+use tidelog_wire::ids::{GroupId, Offset, ProducerEpoch, ProducerId, TimestampMs};
+
 use super::{LOG, frames};
-use crate::ids::{GroupId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use crate::protocol::*;
 
 const PRODUCER: ProducerEpoch = ProducerEpoch { id: ProducerId(9), epoch: 2 };

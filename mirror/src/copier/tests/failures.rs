@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tidelog_broker::Isolation;
+use tidelog_messages::kafka::{ErrorCode, FetchResponse};
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, LogsCommand};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::kafka::{ErrorCode, FetchResponse};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use crate::copier::feed::Wanted;

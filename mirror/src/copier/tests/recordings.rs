@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tidelog_broker::Isolation;
+use tidelog_messages::kafka::{ApiKey, Response};
 use tidelog_wire::batch::{AnyBatch, BatchError, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, LeaderEpoch, Offset, ProducerId};
-use tidelog_wire::kafka::{ApiKey, Response};
 use tidelog_wire::records::{Record, Records};
 
 use crate::copier::Fault;

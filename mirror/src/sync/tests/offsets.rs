@@ -2,9 +2,9 @@
 
 use tidelog_broker::test_node::{LIMITS, acl, change_access};
 use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Principal};
+use tidelog_messages::protocol::{AccessRequest, ConsumerRequest, JobProgress, MirrorJob, MirrorWork};
 use tidelog_node::runtime::{Clock, SystemClock};
 use tidelog_wire::ids::{NodeId, Offset};
-use tidelog_wire::protocol::{AccessRequest, ConsumerRequest, JobProgress, MirrorJob, MirrorWork};
 
 use super::*;
 

@@ -1,11 +1,13 @@
 //! ACLs never widen access, and a mirror removes only its own rules.
 
 use tidelog_broker::test_node::{CLUSTER, TIMEOUT, acl, change_access};
+use tidelog_messages::access::{Acl, Effect, Operation};
+use tidelog_messages::kafka::bindings::{self, ALL, ALLOW, LITERAL, PREFIXED, TOPIC};
+use tidelog_messages::protocol::{
+    AccessRequest, JobOutcome, JobProgress, MirrorCheck, MirrorJob, MirrorWork,
+};
 use tidelog_state::access::{AccessChange, Acls};
 use tidelog_state::command::{Command, MetaCommand};
-use tidelog_wire::access::{Acl, Effect, Operation};
-use tidelog_wire::kafka::bindings::{self, ALL, ALLOW, LITERAL, PREFIXED, TOPIC};
-use tidelog_wire::protocol::{AccessRequest, JobOutcome, JobProgress, MirrorCheck, MirrorJob, MirrorWork};
 
 use super::*;
 use crate::sync::rules::Scope;

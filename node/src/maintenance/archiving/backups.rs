@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::protocol::{BackupProgress, BackupStep, EventKind};
 use tidelog_state::cluster::events::quoted;
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use super::saving::Saving;

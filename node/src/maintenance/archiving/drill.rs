@@ -23,9 +23,9 @@ use std::time::Duration;
 use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
 use tidelog_engine::log::LogError;
 use tidelog_engine::storage::OpenMode;
+use tidelog_messages::protocol::{Drill, EventKind};
 use tidelog_state::cluster::events::{FailedDrill, Topic};
 use tidelog_wire::ids::{Chain, LogId, Offset};
-use tidelog_wire::protocol::{Drill, EventKind};
 
 use super::{Archiving, keys};
 use crate::maintenance::scheduler::Led;

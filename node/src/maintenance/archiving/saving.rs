@@ -30,6 +30,7 @@ use std::time::Duration;
 use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
+use tidelog_messages::protocol::{BackupProgress, BackupStep, EventKind};
 use tidelog_state::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
 use tidelog_state::cluster::GROUPS_MAX;
 use tidelog_state::cluster::events::{Topic, quoted};
@@ -37,7 +38,6 @@ use tidelog_state::command::Command;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
-use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::watch;
 
 use super::keys;

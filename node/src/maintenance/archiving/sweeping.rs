@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_archive::{ArchivedSegment, BackupName};
+use tidelog_messages::protocol::{Drill, EVENT_TEXT_BYTES_MAX, EventKind, Holder};
 use tidelog_state::cluster::events::one_line;
 use tidelog_wire::ids::{GroupId, Offset};
-use tidelog_wire::protocol::{Drill, EVENT_TEXT_BYTES_MAX, EventKind, Holder};
 
 use super::Archiving;
 use super::failures::Part;

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::EventKind;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
-use tidelog_wire::protocol::EventKind;
 use tokio::sync::{Mutex, oneshot};
 
 use super::question::Question;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
-use tidelog_wire::protocol::EventKind;
 
 use super::cluster_time::memory::Memory;
 use super::cluster_time::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport};

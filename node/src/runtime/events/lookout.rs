@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidelog_messages::protocol::EventKind;
 use tidelog_state::cluster::events::{Note, Topic, listed};
 use tidelog_wire::ids::{GroupId, NodeId, Term, TimestampMs};
-use tidelog_wire::protocol::EventKind;
 
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::snapshots::transfers::Finished;

@@ -86,8 +86,8 @@ fn key_of(note: &Note) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::{Affected, EventKind};
     use tidelog_wire::ids::TimestampMs;
-    use tidelog_wire::protocol::{Affected, EventKind};
 
     use super::*;
 

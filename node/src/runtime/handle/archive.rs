@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::replica::EntryId;
+use tidelog_messages::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tidelog_state::cluster::events::FailedDrill;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;

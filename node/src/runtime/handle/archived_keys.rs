@@ -12,13 +12,13 @@ use tidelog_archive::{
     Archive, ArchiveError, Backup, BackupLog, BackupName, KEY_FILES_AT_ONCE, ListedKeys, ObjectError,
     StoredBackup, StoredLog,
 };
+use tidelog_messages::protocol::{PlainChannel, PlainRange};
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::channels::Channel;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, LogId};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
-use tidelog_wire::protocol::{PlainChannel, PlainRange};
 
 use super::NodeHandle;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use tidelog_consensus::core::{Input, Members};
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
+use tidelog_messages::protocol::Transfer;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
-use tidelog_wire::protocol::Transfer;
 use tokio::sync::MutexGuard;
 
 use super::NodeHandle;

@@ -11,10 +11,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_messages::protocol::LetterGaps;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::LetterGaps;
 
 use super::NodeHandle;
 use crate::mutex::locked;

@@ -26,10 +26,10 @@ use std::time::Duration;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_messages::protocol::{HOLD_MAX, Holder};
 use tidelog_state::mirrors::Gaps;
 use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::protocol::{HOLD_MAX, Holder};
 
 use super::NodeHandle;
 

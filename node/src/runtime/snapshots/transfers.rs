@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Mutex;
 
+use tidelog_messages::protocol::Transfer;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
-use tidelog_wire::protocol::Transfer;
 
 use crate::mutex::locked;
 

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_state::command::Owner;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Chain, ProducerId};
-use tidelog_wire::protocol::IdempotencyKey;
 
 use super::transactions::{LOG, apply, commit, damage_checkpoints, with_channel};
 use super::*;

@@ -1,8 +1,8 @@
 //! A backup keeps its segments in the archive, and not on the node.
 
+use tidelog_messages::protocol::{HOLD_MAX, Holder, LogStarts};
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::RaftIndex;
-use tidelog_wire::protocol::{HOLD_MAX, Holder, LogStarts};
 
 use super::*;
 

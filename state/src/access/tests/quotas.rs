@@ -1,7 +1,7 @@
 //! Quotas.
 
+use tidelog_messages::quotas::{Entity, QUOTAS_MAX, QuotaChange, Rates};
 use tidelog_wire::ids::{NodeId, TimestampMs};
-use tidelog_wire::quotas::{Entity, QUOTAS_MAX, QuotaChange, Rates};
 
 use crate::access::command::AccessChange;
 use crate::cluster::events::Cause;
@@ -78,12 +78,12 @@ fn a_dry_run_is_refused_until_every_node_supports_quotas() {
 fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
     let golden = include_bytes!("../../../testdata/format-2/catalogue-tombstones.bin");
     let mut catalogue = golden_catalogue();
-    let rule = tidelog_wire::access::Acl::allow(
+    let rule = tidelog_messages::access::Acl::allow(
         "user:leaver".parse().unwrap(),
         "channel:payroll".parse().unwrap(),
-        [tidelog_wire::access::Operation::Read].into(),
+        [tidelog_messages::access::Operation::Read].into(),
     );
-    let item = tidelog_wire::protocol::ArchivedAccess::Quota { entity: alice(), rates: WRITING };
+    let item = tidelog_messages::protocol::ArchivedAccess::Quota { entity: alice(), rates: WRITING };
     for change in [
         AccessChange::Restore(item.clone()),
         AccessChange::ChangeQuota(QuotaChange::replace(alice(), Rates::default())),

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_wire::access::{
+use tidelog_messages::access::{
     Acl, Effect, KeysChange, KeysChanges, Operation, Operations, PasswordKeys, Principal, Resource, UserKeys,
 };
+use tidelog_messages::protocol::ArchivedAccess;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
-use tidelog_wire::protocol::ArchivedAccess;
 
 use crate::access::catalogue::{ACLS_MAX, USERS_MAX};
 use crate::access::command::AccessChange;

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_wire::access::{Acl, Effect, Operation};
+use tidelog_messages::access::{Acl, Effect, Operation};
+use tidelog_messages::protocol::{Event, EventKind};
+use tidelog_messages::quotas::{Direction, Entity};
 use tidelog_wire::ids::{Generation, NodeId};
-use tidelog_wire::protocol::{Event, EventKind};
-use tidelog_wire::quotas::{Direction, Entity};
 
 use super::command::{Cause, listed, quoted};
 use crate::access::AccessChange;

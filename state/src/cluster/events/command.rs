@@ -4,9 +4,9 @@
 
 use std::ops::Range;
 
+use tidelog_messages::protocol::{Affected, EVENT_TEXT_BYTES_MAX, EventKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{BootEpoch, Incarnation, LogId, NodeId, Offset, TimestampMs};
-use tidelog_wire::protocol::{Affected, EVENT_TEXT_BYTES_MAX, EventKind};
 use tidelog_wire::{encode_enum, encode_struct};
 
 /// Most notes in one entry.

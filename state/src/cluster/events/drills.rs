@@ -4,9 +4,9 @@
 
 use std::ops::Range;
 
+use tidelog_messages::protocol::EVENT_TEXT_BYTES_MAX;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 
 use crate::channels::Channel;
 use crate::machine::catalogue::Catalogue;

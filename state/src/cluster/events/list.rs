@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_messages::protocol::{EVENT_TEXT_BYTES_MAX, Event, EventKind};
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
-use tidelog_wire::protocol::{EVENT_TEXT_BYTES_MAX, Event, EventKind};
 
 use super::command::one_line;
 

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_messages::protocol::{AFFECTED_LISTED_MAX, Affected, EVENT_TEXT_BYTES_MAX};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{AFFECTED_LISTED_MAX, Affected, EVENT_TEXT_BYTES_MAX};
 
 use super::command::one_line;
 

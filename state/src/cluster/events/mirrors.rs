@@ -2,8 +2,8 @@
 //!
 //! The entry that decides a failover also records its loss. So no crash leaves one without the other.
 
+use tidelog_messages::protocol::{EventKind, PromotedLog, PromotionKind};
 use tidelog_wire::ids::{Generation, TimestampMs};
-use tidelog_wire::protocol::{EventKind, PromotedLog, PromotionKind};
 
 use super::audit::{Change, channels};
 use super::command::{listed, quoted};

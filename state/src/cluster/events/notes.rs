@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::{AFFECTED_LISTED_MAX, Affected, AffectedChannel, Event, EventKind};
 use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{AFFECTED_LISTED_MAX, Affected, AffectedChannel, Event, EventKind};
 
 use super::command::{Note, Sender, Topic};
 use super::losses::Loss;

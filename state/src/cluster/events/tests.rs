@@ -1,8 +1,8 @@
 //! Events, losses and failed drills.
 
+use tidelog_messages::protocol::EventKind;
 use tidelog_wire::ids::{BootEpoch, Generation, Incarnation, LogId, NodeId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::EventKind;
 
 use super::command::{Cause, Note, Sender, Topic};
 use super::list::EVENT_BYTES_PER_KIND_MAX;

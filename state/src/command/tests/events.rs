@@ -1,6 +1,6 @@
 //! Notes of nodes, and commands with a cause.
 
-use tidelog_wire::protocol::{Affected, AffectedChannel, EventKind};
+use tidelog_messages::protocol::{Affected, AffectedChannel, EventKind};
 
 use super::*;
 use crate::cluster::events::{Cause, Note, Sender, Topic, listed, one_line, quoted};

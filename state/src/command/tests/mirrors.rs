@@ -1,6 +1,6 @@
 //! Golden bytes of the commands for mirrors in the catalogue.
 
-use tidelog_wire::protocol::{MirrorSpec, PromotedLog, Promotion, PromotionKind};
+use tidelog_messages::protocol::{MirrorSpec, PromotedLog, Promotion, PromotionKind};
 
 use super::*;
 use crate::machine::catalogue::tests::creation;

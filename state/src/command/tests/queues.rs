@@ -1,7 +1,7 @@
 //! The commands of work queues.
 
+use tidelog_messages::protocol::FailureReport;
 use tidelog_wire::ids::{ProducerId, QueueId};
-use tidelog_wire::protocol::FailureReport;
 
 use super::*;
 use crate::channels::settings::Settings;

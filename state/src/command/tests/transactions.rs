@@ -1,9 +1,9 @@
 //! The commands of apply version 2.
 
 use tidelog_engine::replica::EntryId;
+use tidelog_messages::protocol::ArchivedAccess;
+use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::ids::ProducerId;
-use tidelog_wire::protocol::ArchivedAccess;
-use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
 use super::*;

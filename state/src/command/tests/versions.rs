@@ -1,6 +1,6 @@
 //! The apply version of a command never changes. With another one, two releases would disagree on its outcome.
 
-use tidelog_wire::access::Operations;
+use tidelog_messages::access::Operations;
 
 use super::*;
 use crate::channels::settings::Settings;

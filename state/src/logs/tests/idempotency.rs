@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::protocol::IdempotencyKey;
 
 use super::owners::append_as;
 use crate::checkpoint::data::DataState;

@@ -1,7 +1,7 @@
 //! A group as the coordinator of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
 
 use tidelog_engine::storage::sim_disk::Crash;
-use tidelog_wire::access::Principal;
+use tidelog_messages::access::Principal;
 use tidelog_wire::ids::{GroupId, ProducerEpoch, ProducerId, Term};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{Partition, ProducerId, TimestampMs};
-use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use tidelog_wire::access::RuleKey;
+use tidelog_messages::access::RuleKey;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_client::{ChannelInfo, ClientError, ConsumerOptions, Start};
-use tidelog_wire::access::Operation;
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
 
 use super::kafka::retry;
 use super::model::{Channel, Content, Fact, GROUPS, Log, Observed, PREFIXES, Reader, Records};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use tidelog_client::{ChannelOptions, ChannelState, ClientError, NewChannel};
-use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
+use tidelog_messages::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::check::check_running;

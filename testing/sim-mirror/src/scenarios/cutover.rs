@@ -1,13 +1,13 @@
 //! Promotion, failover, the watch of the source, and the ways back.
 
 use tidelog_engine::storage::sim_disk::{self, Crash, Failure, Fault, Lasting};
-use tidelog_operations::mirror;
-use tidelog_wire::access::{Acl, Operation, Principal, ResourceKind};
-use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::{
+use tidelog_messages::access::{Acl, Operation, Principal, ResourceKind};
+use tidelog_messages::protocol::{
     AccessRequest, CopyState, MirrorAnswer, MirrorConcernKind, MirrorRequest, MirrorState, PromotionKind,
     Request,
 };
+use tidelog_operations::mirror;
+use tidelog_wire::ids::Offset;
 
 use super::ORDERS;
 use super::jobs::{new_run, write};

@@ -1,10 +1,10 @@
 //! The bugs that random runs have found.
 
 use bytes::Bytes;
+use tidelog_messages::protocol::{Answer, Request};
 use tidelog_sim::node::FREE_BYTES;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::protocol::{Answer, Request};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::ORDERS;

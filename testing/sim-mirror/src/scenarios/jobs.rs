@@ -3,11 +3,11 @@
 use futures_util::future::{Either, select};
 use tidelog_broker::{Protocol, TransactionSession};
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::access::{Acl, Operation};
+use tidelog_messages::protocol::{AccessRequest, JobOutcome, Request, TailDestination};
 use tidelog_operations::mirror::{self, JobReport};
-use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{Offset, ProducerEpoch, TimestampMs};
-use tidelog_wire::protocol::{AccessRequest, JobOutcome, Request, TailDestination};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Record, TransactionEnd};
 
 use super::ORDERS;

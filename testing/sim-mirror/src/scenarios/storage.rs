@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::protocol::Request;
 use tidelog_operations::import::{self, Choices, Source, Unproven};
 use tidelog_sim::node::DATA;
 use tidelog_state::checkpoint::Uncovered;
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, LogMode, LogsCommand};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::Request;
 
 use super::ORDERS;
 use crate::cluster::{Cluster, Server, Shape};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::protocol::{JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request};
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, Halt, LogsCommand};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::{JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request};
 
 use super::ORDERS;
 use super::cutover::{concern, mirror_orders, says};

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use tidelog_broker::{BrokerError, ChannelRef, PartitionBatch, Principal, SettingSource};
-use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{self, ApiKey, ErrorCode, Request, Response, bindings};
+use tidelog_messages::protocol::{ChannelInfo, ChannelStart, ChannelState, NewChannel, PartitionInfo};
 use tidelog_wire::ids::LeaderEpoch;
-use tidelog_wire::kafka::{self, ApiKey, ErrorCode, Request, Response, bindings};
-use tidelog_wire::protocol::{ChannelInfo, ChannelStart, ChannelState, NewChannel, PartitionInfo};
 
 use super::{Listener, Product, READER};
 

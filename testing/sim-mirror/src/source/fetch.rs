@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{BrokerError, ChannelRef, FetchLimits, Fetched, Isolation, LogFetch, OffsetQuery};
-use tidelog_sim::Unlimited;
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic,
     FetchableTopicResponse, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest,
     ListOffsetsResponse, ListOffsetsTopicResponse, PartitionData,
 };
+use tidelog_sim::Unlimited;
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::records::instead_of_removed;
 
 use super::Listener;

@@ -1,6 +1,6 @@
 //! The requests of a mirror about consumer groups and share groups.
 
-use tidelog_wire::kafka::{self, ErrorCode};
+use tidelog_messages::kafka::{self, ErrorCode};
 
 use super::Listener;
 

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits};
-use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     AbortedTransaction, Batches, EpochEndOffset, ErrorCode, FetchPartition, PartitionData,
 };
+use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits};
+use tidelog_wire::ids::LogId;
 use tidelog_wire::records::{Record, TransactionEnd, retain, transaction_end, with_records};
 
 use crate::contents::{Contents, records_of};

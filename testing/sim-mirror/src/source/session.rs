@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::ids::ChannelUuid;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
 };
+use tidelog_wire::ids::ChannelUuid;
 
 use super::Listener;
 use crate::locked;

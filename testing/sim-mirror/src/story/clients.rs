@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_broker::{Acknowledged, Isolation, OffsetQuery, Protocol, TransactionSession, Worker};
+use tidelog_messages::protocol::{self, AcknowledgeType, Answer, Request, TakeRequest};
 use tidelog_sim::Unlimited;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{LogId, ProducerEpoch};
-use tidelog_wire::protocol::{self, AcknowledgeType, Answer, Request, TakeRequest};
 use tidelog_wire::records::TransactionEnd;
 
 use super::{BILLING, EXTRA, JOBS, KEYS, PLAIN, Story};

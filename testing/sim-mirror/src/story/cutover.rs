@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::protocol::{
+    FAILOVER_GAP, JobOutcome, MirrorConcernKind, MirrorRequest, MirrorStatus, PromotedLog, TailDestination,
+};
 use tidelog_operations::mirror;
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::Fetched;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::protocol::{
-    FAILOVER_GAP, JobOutcome, MirrorConcernKind, MirrorRequest, MirrorStatus, PromotedLog, TailDestination,
-};
 
 use super::oracles::check_epochs;
 use super::{KEYS, PATTERN, PLAIN, Story, start};

@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::access::ResourceKind;
+use tidelog_messages::protocol::{AccessRequest, Request};
 use tidelog_operations::backup;
 use tidelog_sim::node::FREE_BYTES;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::Outcome;
 use tidelog_state::splits::SplitPlan;
-use tidelog_wire::access::ResourceKind;
 use tidelog_wire::ids::{GroupId, NodeId, Offset};
-use tidelog_wire::protocol::{AccessRequest, Request};
 
 use super::{EXTRA, KEYS, PLAIN, SHORT_DEADLINE_MS, Story};
 use crate::Place;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_operations::mirror::JobReport;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, Answer, CopyState, JobOutcome, MirrorRequest, MirrorStatus, Request,
 };
+use tidelog_operations::mirror::JobReport;
 
 use super::{BILLING, EXTRA, JOBS, KEYS, PLAIN, Story, rules_of_reader};
 use crate::Place;

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use tidelog_archive::{Archive, ArchiveId};
 use tidelog_broker::{Broker, Isolation};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_messages::kafka::{ErrorCode, OffsetFetchRequestGroup};
+use tidelog_messages::protocol::{Answer, ArchiveInfo, Cluster as _, ConsumerRequest, FetchRequest, Request};
 use tidelog_node::runtime::{Executor, NodeHandle, Start};
 use tidelog_operations::restore::{self, Options, Scratch};
 use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
-use tidelog_wire::kafka::{ErrorCode, OffsetFetchRequestGroup};
-use tidelog_wire::protocol::{Answer, ArchiveInfo, Cluster as _, ConsumerRequest, FetchRequest, Request};
 use tidelog_wire::records::Record;
 
 use super::Tool;

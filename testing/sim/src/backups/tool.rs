@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::Broker;
+use tidelog_messages::protocol::{
+    Answer, Cluster, ErrorCode, ErrorReply, PendingAnswer, Request, RequestError, RequestErrorKind, Retry,
+};
 use tidelog_node::runtime::Executor;
 use tidelog_operations::AdminClient;
 use tidelog_wire::ids::{LogId, NodeId};
-use tidelog_wire::protocol::{
-    Answer, Cluster, ErrorCode, ErrorReply, PendingAnswer, Request, RequestError, RequestErrorKind, Retry,
-};
 use tokio::sync::oneshot;
 
 use crate::chance::Chance;

@@ -6,10 +6,10 @@ pub(super) mod spare;
 use std::collections::BTreeSet;
 
 use tidelog_broker::{BrokerError, Setting};
+use tidelog_messages::access::{Acl, Operation, PasswordKeys, Principal, Resource, ResourceKind, UserKeys};
+use tidelog_messages::protocol::{AccessRequest, ChannelInfo, ChannelState, NewChannel};
 use tidelog_tls::scram;
-use tidelog_wire::access::{Acl, Operation, PasswordKeys, Principal, Resource, ResourceKind, UserKeys};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::{AccessRequest, ChannelInfo, ChannelState, NewChannel};
 
 use super::protocol::{Call, Request, Response};
 use super::{Client, Context, channel_name};

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::{Setting, SettingChange};
-use tidelog_wire::protocol::AccessRequest;
-use tidelog_wire::quotas::{Entity, QuotaChange, RateChange};
+use tidelog_messages::protocol::AccessRequest;
+use tidelog_messages::quotas::{Entity, QuotaChange, RateChange};
 
 use super::protocol::{Call, METERED, Request, Response, channel_name};
 use super::{Client, Context};

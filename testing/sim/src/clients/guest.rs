@@ -5,8 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
-use tidelog_wire::protocol::AccessRequest;
+use tidelog_messages::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
+use tidelog_messages::protocol::AccessRequest;
 
 use super::protocol::{Call, GUEST, Request, Response};
 use super::{Client, Context, channel_name};

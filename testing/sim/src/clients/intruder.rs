@@ -7,11 +7,11 @@
 //! It expects nothing. The checkers of the other clients must hold all the same.
 
 use tidelog_broker::{BrokerError, Produced};
+use tidelog_messages::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_messages::protocol::AccessRequest;
 use tidelog_state::machine::TableSizes;
-use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{NodeId, ProducerId};
-use tidelog_wire::protocol::AccessRequest;
 
 use super::batches::{Shape, forged};
 use super::protocol::{Call, ClientId, Request, Response, Topic, TransactionRequest};

@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ErrorCode, JoinGroupRequest,
     JoinGroupRequestProtocol, JoinGroupResponse, SyncGroupRequest, SyncGroupRequestAssignment,
     TopicPartitions,
 };
+use tidelog_wire::ids::NodeId;
 
 use super::protocol::{Call, GroupRequest, Position, Request, Response, Sender, Share};
 use super::{Client, Context};

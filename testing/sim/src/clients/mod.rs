@@ -46,9 +46,9 @@ mod worker;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use tidelog_messages::protocol::{ChannelInfo, ChannelState};
 use tidelog_state::machine::TableSizes;
 use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 
 use self::connections::Connections;
 use self::protocol::{Call, ClientId, Request, Response, channel_name};

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use tidelog_broker::{AppendedRecords, Broker, ChannelAppend, NewRecord};
+use tidelog_messages::protocol::ErrorReply;
 use tidelog_state::logs::IDEMPOTENCY_WINDOW;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, TimestampMs};
-use tidelog_wire::protocol::ErrorReply;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits};
 
 use super::batches::{TIME_MS, key};

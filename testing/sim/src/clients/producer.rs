@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use tidelog_broker::{Acknowledged, BrokerError, Produced, ProposeError};
+use tidelog_messages::protocol::{ChannelInfo, ChannelState};
 use tidelog_wire::batch::{Batch, HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, ProducerId};
-use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batches::{Shape, batch, corrupted};

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidelog_broker::{AppendedRecords, BrokerError, Fetched, Produced, Protocol, Setting, SettingChange};
-use tidelog_wire::batch::Batch;
-use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ErrorCode, JoinGroupRequest,
     JoinGroupResponse, SyncGroupRequest,
 };
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, AcknowledgeType, Acknowledgement, Acquired, ChannelInfo, DeadLetterAction, DeadLetterInfo,
     FailureReport, NewChannel, Settled, ShareGroupInfo, TakeRequest,
 };
+use tidelog_wire::batch::Batch;
+use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd;
 
 use super::poster::Post;

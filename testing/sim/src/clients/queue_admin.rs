@@ -7,11 +7,11 @@
 //! At the end, the description of the group must agree with what the checkers know.
 
 use tidelog_broker::Setting;
-use tidelog_state::channels::settings::UNUSED_MS_MIN;
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     AccessRequest, DeadLetterAction, DeadLetterInfo, NewChannel, QueueInfo, ShareGroupInfo,
 };
+use tidelog_state::channels::settings::UNUSED_MS_MIN;
+use tidelog_wire::ids::{LogId, Offset};
 
 use super::protocol::{Call, QueueRequest, Request, Response, channel_name};
 use super::{Client, Context};

@@ -14,14 +14,14 @@ use tidelog_broker::{
     Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Later, Meter,
     OffsetQuery, PartitionBatch, Principal, ProducePipeline, ResponseBudget, TransactionSession,
 };
-use tidelog_node::runtime::Clock;
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ErrorCode, HeartbeatRequest, MemberIdentity, OffsetCommitRequest, OffsetCommitRequestPartition,
     OffsetCommitRequestTopic, OffsetFetchRequestGroup,
 };
-use tidelog_wire::protocol::{ChannelStart, FetchRequest, OffsetSpec};
+use tidelog_messages::protocol::{ChannelStart, FetchRequest, OffsetSpec};
+use tidelog_node::runtime::Clock;
+use tidelog_wire::ids::{LogId, Offset};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::protocol::{

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, TakeLimits, WorkQueues, Worker};
+use tidelog_messages::protocol::TakeRequest;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::TakeRequest;
 
 use super::protocol::{ClientId, Delivery, Handed, QueueRequest, Response, ranges_of};
 use super::serve::Unlimited;

@@ -7,7 +7,7 @@ use tidelog_broker::{
     Broker, BrokerError, ChannelRef, InTransaction, Later, PartitionBatch, ProducePipeline,
     TransactionSession,
 };
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, OffsetFetchRequestGroup, OffsetFetchRequestTopic, TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };

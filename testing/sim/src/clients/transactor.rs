@@ -14,11 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidelog_broker::{BrokerError, ProposeError, Protocol, TransactionRefusal};
+use tidelog_messages::kafka::ErrorCode;
+use tidelog_messages::protocol::{ChannelInfo, ChannelState};
 use tidelog_state::machine::TableSizes;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{ChannelUuid, LogId, NodeId, Offset, ProducerEpoch};
-use tidelog_wire::kafka::ErrorCode;
-use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 use tidelog_wire::records::TransactionEnd;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -9,8 +9,10 @@
 //! After the faults it accepts everything, without a pause. The checkers get its requests where the nodes serve them.
 
 use tidelog_broker::BrokerError;
+use tidelog_messages::protocol::{
+    AcknowledgeType, Acknowledgements, ChannelInfo, FailureReport, TakeRequest,
+};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgements, ChannelInfo, FailureReport, TakeRequest};
 
 use super::protocol::{Call, Delivery, QueueRequest, Request, Response, channel_name, is_gone, ranges_of};
 use super::{Client, Context};

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_broker::{BrokerError, Fetched, ProposeError};
+use tidelog_messages::access::{Effect, Principal};
+use tidelog_messages::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
+use tidelog_messages::protocol::AccessRequest;
 use tidelog_state::channels::ChannelState;
-use tidelog_wire::access::{Effect, Principal};
 use tidelog_wire::batch::CHAIN_FROM;
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
-use tidelog_wire::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
-use tidelog_wire::protocol::AccessRequest;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clients::poster::Post;

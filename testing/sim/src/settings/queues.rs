@@ -4,7 +4,7 @@
 //!
 //! Not here: the workers (`crate::clients`), and the checkers (`crate::oracle::queues`).
 
-use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_messages::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::records::Record;
 
 use super::{FaultKind, Focus, Settings};

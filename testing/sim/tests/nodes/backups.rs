@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tidelog_archive::Archive;
 use tidelog_broker::{Broker, ChannelRef, InTransaction, PartitionBatch, Protocol, TransactionSession};
 use tidelog_engine::defects::{Defect, play};
+use tidelog_messages::kafka::{
+    ErrorCode, TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use tidelog_messages::protocol::{self, BarrierStep, PendingAnswer, Request, RequestError};
 use tidelog_operations::AdminClient;
 use tidelog_operations::backup::{self, Options};
 use tidelog_sim::backups::restore;
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::ProducerEpoch;
-use tidelog_wire::kafka::{
-    ErrorCode, TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
-};
-use tidelog_wire::protocol::{self, BarrierStep, PendingAnswer, Request, RequestError};
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;

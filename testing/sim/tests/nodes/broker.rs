@@ -8,16 +8,16 @@ use tidelog_broker::{
     Protocol, ResponseBudget, SettingChange, TransactionSession,
 };
 use tidelog_engine::transactions::ABORTS_LISTED;
-use tidelog_state::channels::ChannelChange;
-use tidelog_state::channels::settings::Setting;
-use tidelog_state::logs::LogCommand;
-use tidelog_wire::access::Operation;
-use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequestGroup,
 };
-use tidelog_wire::protocol::{self, Answer, ConsumerRequest, FetchRequest};
+use tidelog_messages::protocol::{self, Answer, ConsumerRequest, FetchRequest};
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::logs::LogCommand;
+use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use tidelog_messages::protocol::{FindingKind, HealthRequest, Request};
 use tidelog_state::channels::ChannelChange;
 use tidelog_state::channels::settings::Setting;
-use tidelog_wire::protocol::{FindingKind, HealthRequest, Request};
 
 use super::*;
 

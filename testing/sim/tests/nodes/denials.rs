@@ -1,10 +1,10 @@
 //! Rules that deny, or name roles and addresses, where the broker decides without the client's own connection.
 
 use tidelog_broker::{Broker, BrokerError, ClientInfo, Principal, Roles};
-use tidelog_wire::access::{Acl, Effect, Operation};
+use tidelog_messages::access::{Acl, Effect, Operation};
+use tidelog_messages::kafka::{self, ConsumerGroupHeartbeatRequest};
+use tidelog_messages::protocol::{AccessRequest, ErrorCode, Request};
 use tidelog_wire::ids::Generation;
-use tidelog_wire::kafka::{self, ConsumerGroupHeartbeatRequest};
-use tidelog_wire::protocol::{AccessRequest, ErrorCode, Request};
 
 use super::*;
 

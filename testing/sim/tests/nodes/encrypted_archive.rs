@@ -3,11 +3,11 @@
 use tidelog_archive::Objects as _;
 use tidelog_broker::{Broker, BrokerError};
 use tidelog_engine::encryption::SystemEntropy;
+use tidelog_messages::access::{Acl, Operation, Principal};
+use tidelog_messages::protocol::{AccessRequest, CopyKeysRequest, Request};
 use tidelog_operations::{backup, keys};
 use tidelog_sim::keys::{master_id, master_keys};
-use tidelog_wire::access::{Acl, Operation, Principal};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::protocol::{AccessRequest, CopyKeysRequest, Request};
 
 use super::*;
 use crate::encryption::marked_batch;

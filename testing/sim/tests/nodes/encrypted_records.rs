@@ -6,11 +6,11 @@ use tidelog_broker::{
 };
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_messages::protocol::{ErrorCode, FetchRequest, Request};
 use tidelog_sim::keys::MARKER;
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, ProducerStamp, StoredBatch};
 use tidelog_wire::keys::KeyId;
-use tidelog_wire::protocol::{ErrorCode, FetchRequest, Request};
 use tidelog_wire::records::{Records, TransactionEnd};
 
 use super::*;

@@ -5,6 +5,7 @@
 
 use tidelog_broker::{ChannelRef, Isolation, PartitionBatch};
 use tidelog_engine::encryption::MasterKeys;
+use tidelog_messages::protocol::FetchRequest;
 use tidelog_node::runtime::StartError;
 use tidelog_operations::{AdminClient, keys};
 use tidelog_sim::Unlimited;
@@ -12,7 +13,6 @@ use tidelog_sim::backups::Tool;
 use tidelog_sim::keys::{CONTROL, MARKER, Marker, marked_files, master_id, master_keys};
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::protocol::FetchRequest;
 use tidelog_wire::records::Records;
 
 use super::*;

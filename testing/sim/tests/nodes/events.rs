@@ -1,6 +1,6 @@
 //! The list of events during failures, and in an idle cluster.
 
-use tidelog_wire::protocol::EventKind;
+use tidelog_messages::protocol::EventKind;
 
 use super::*;
 

@@ -3,9 +3,9 @@
 use tidelog_broker::Principal;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
+use tidelog_messages::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
 use tidelog_state::cluster::NodeState;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
 
 use super::*;
 

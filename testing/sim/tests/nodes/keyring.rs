@@ -5,12 +5,12 @@ use std::path::Path;
 use tidelog_engine::encryption::{KeyError, key_file};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
+use tidelog_messages::protocol::AccessRequest;
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::StartError;
 use tidelog_operations::keys;
 use tidelog_sim::keys::{key_files, master_id, master_keys};
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
-use tidelog_wire::protocol::AccessRequest;
 
 use super::*;
 

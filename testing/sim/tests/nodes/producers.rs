@@ -5,11 +5,11 @@ use tidelog_broker::{
     TransactionSession,
 };
 use tidelog_consensus::core::ProposeError;
+use tidelog_messages::access::{Acl, Operation};
+use tidelog_messages::protocol::{self, AccessRequest, Answer, Request};
 use tidelog_state::versions::{GENESIS_VERSION, OWNERS_VERSION, expects_owners};
-use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::batch::{Batch, ProducerStamp};
 use tidelog_wire::ids::ProducerEpoch;
-use tidelog_wire::protocol::{self, AccessRequest, Answer, Request};
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;

@@ -8,12 +8,12 @@ use std::fmt::Debug;
 
 use tidelog_broker::{Broker, BrokerError, Setting, SettingChange, TakeLimits, Worker};
 use tidelog_engine::defects::{Defect, play};
-use tidelog_state::logs::LogCommand;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     self, AcknowledgeType, Acknowledgement, Acknowledgements, ChannelStart, DeadLetterAction, FindingKind,
     NextStep, QueueRequest, Request, TakeRequest,
 };
+use tidelog_state::logs::LogCommand;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
 use super::broker::Unlimited;

@@ -2,7 +2,7 @@
 
 use tidelog_broker::Principal;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     self, Answer, BalanceAnswer, BalancePlan, BalanceRequest, BalanceState, ErrorCode, ErrorReply, Finding,
     FindingKind, Level, Request,
 };

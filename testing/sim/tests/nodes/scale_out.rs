@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use tidelog_broker::{ChannelRef, PartitionBatch};
+use tidelog_messages::protocol;
 use tidelog_node::placement::preferred_leaders;
 use tidelog_state::cluster::BalanceChange;
 use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol;
 
 use super::*;
 

@@ -6,6 +6,10 @@ use tidelog_broker::{
 };
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::defects::{Defect, assert_caught};
+use tidelog_messages::protocol::{
+    self, AcknowledgeType, Acknowledgement, Acknowledgements, Answer, FetchRequest, OffsetSpec, QueueAnswer,
+    QueueRequest, Request, TakeRequest,
+};
 use tidelog_state::cluster::BalanceChange;
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::machine::Catalogue;
@@ -13,10 +17,6 @@ use tidelog_state::splits::SplitPlan;
 use tidelog_state::transactions::{EndRule, Joined, TransactionCommand};
 use tidelog_wire::batch::{Batch, BatchHeader, ProducerStamp};
 use tidelog_wire::ids::{ProducerEpoch, ProducerId};
-use tidelog_wire::protocol::{
-    self, AcknowledgeType, Acknowledgement, Acknowledgements, Answer, FetchRequest, OffsetSpec, QueueAnswer,
-    QueueRequest, Request, TakeRequest,
-};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed};
 
 use super::broker::Unlimited;

@@ -6,7 +6,7 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tidelog_client::Client;
-use tidelog_wire::access::{Acl, AddressRange, Effect, Operation, Operations, Principal, Resource};
+use tidelog_messages::access::{Acl, AddressRange, Effect, Operation, Operations, Principal, Resource};
 
 use crate::error::{CliError, Result};
 use crate::output::{Output, row, table};

@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value, json};
 use tidelog_client::Client;
-use tidelog_wire::quotas::{Direction, Entity, QuotaChange, RateChange, Rates};
+use tidelog_messages::quotas::{Direction, Entity, QuotaChange, RateChange, Rates};
 
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_dash, printable, table};

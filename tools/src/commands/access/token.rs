@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use clap::{Subcommand, ValueHint};
 use serde_json::json;
 use tidelog_client::Client;
+use tidelog_messages::protocol::TokenLogin;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::TokenLogin;
 
 use crate::error::{CliError, Result};
 use crate::files;

@@ -10,8 +10,8 @@ use clap::{Subcommand, ValueHint};
 use console::Term;
 use serde_json::json;
 use tidelog_client::Client;
+use tidelog_messages::access::{Effect, Principal};
 use tidelog_tls::scram;
-use tidelog_wire::access::{Effect, Principal};
 
 use crate::confirm::{self, Consent, fact};
 use crate::error::{CliError, Result};

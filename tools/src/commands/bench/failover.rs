@@ -24,9 +24,9 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use tidelog_client::{Client, NewChannel};
+use tidelog_messages::protocol::ReplicaRole;
 use tidelog_operations::OperationError;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
-use tidelog_wire::protocol::ReplicaRole;
 use tokio::time::Instant;
 
 use super::ClusterFlags;

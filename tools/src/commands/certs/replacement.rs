@@ -17,9 +17,8 @@ use clap::{Args, Subcommand, ValueHint};
 use serde_json::json;
 use tidelog_client::Profile;
 use tidelog_tls::{Authorities, Authority, HostAuthority, PemFile};
-use tidelog_wire::certificates::{CertificateStatus, OwnCertificate};
+use tidelog_wire::certificates::{CertificatePurpose, CertificateStatus, OwnCertificate};
 use tidelog_wire::ids::{CertificateId, ClusterId};
-use tidelog_wire::protocol::CertificatePurpose;
 
 use super::read_facts;
 use super::status::{Answers, statuses};

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use serde_json::{Value, json};
 use tidelog_client::{Client, RevokedCertificates};
+use tidelog_messages::access::Principal;
 use tidelog_tls::{CertificateFacts, Holder};
-use tidelog_wire::access::Principal;
 use tidelog_wire::certificates::{CertificateStatus, NOTE_BYTES_MAX, Revocation};
 use tidelog_wire::ids::{CertificateId, ClusterId, NodeId};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{Client, ClientError};
+use tidelog_messages::protocol::NodeState;
 use tidelog_wire::certificates::{CertificateStatus, OwnCertificate};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::NodeState;
 
 use crate::error::{CliError, Result};
 use crate::output::{Output, json_name, printable, row, table};

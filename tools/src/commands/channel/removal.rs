@@ -16,9 +16,9 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{ChannelInfo, Client, ClientError, ErrorReply};
+use tidelog_messages::protocol::OffsetSpec;
 use tidelog_operations::concurrently::each;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
-use tidelog_wire::protocol::OffsetSpec;
 
 use crate::confirm::{self, Consent, fact};
 use crate::error::{CliError, Result};

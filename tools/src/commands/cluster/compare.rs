@@ -20,10 +20,10 @@ use serde::Serialize;
 use tidelog_client::Client;
 use tidelog_engine::offline::{self, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_messages::protocol::{ChannelInfo, NodeStatus, PartitionInfo};
 use tidelog_operations::chain_text;
 use tidelog_operations::concurrently::each;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ChannelInfo, NodeStatus, PartitionInfo};
 
 use super::arguments::Compare;
 use crate::commands::status::ask_all;

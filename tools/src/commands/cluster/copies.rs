@@ -14,8 +14,8 @@
 use std::time::Duration;
 
 use tidelog_client::{Client, ClusterInfo, NodeState, Want};
+use tidelog_messages::protocol::{GroupInfo, PeerInfo, ReplicaRole};
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{GroupInfo, PeerInfo, ReplicaRole};
 use tokio::time::Instant;
 
 use crate::error::{CliError, Result};

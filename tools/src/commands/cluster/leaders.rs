@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use tidelog_client::{BalanceRequest, Client, Health, NodeStatus};
+use tidelog_messages::protocol::{GroupHealth, GroupInfo, ReplicaRole};
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{GroupHealth, GroupInfo, ReplicaRole};
 
 use super::arguments::{Drain, TransferLeader};
 use super::settle::{self, Look};

@@ -13,8 +13,8 @@ use std::path::Path;
 use tidelog_client::{
     Client, ClientError, ClusterInfo, MemberGroup, MemberNode, NodeState, NodeStatus, Profile, Want,
 };
+use tidelog_messages::protocol::{GroupInfo, ReplicaRole};
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
 
 use crate::commands::health;
 use crate::commands::status::leader_of;

@@ -20,10 +20,10 @@ use serde_json::{Value, json};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
+use tidelog_messages::protocol::ReplicaRole;
 use tidelog_node::unsafe_recovery::evidence::{Condition, Remaining, ReplicaEvidence};
 use tidelog_node::unsafe_recovery::majority::{self, Left};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
-use tidelog_wire::protocol::ReplicaRole;
 
 use super::arguments::Recover;
 use super::status::ask_each;

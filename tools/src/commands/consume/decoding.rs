@@ -4,8 +4,10 @@
 //! schema. A failure costs only the JSON: the record is printed raw, with the reason.
 
 use tidelog_client::{Client, ClientError, Record};
+use tidelog_messages::protocol::{
+    Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchStart,
+};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::{Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchStart};
 use tokio::sync::mpsc;
 
 use super::format::Decodings;

@@ -7,8 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
+use tidelog_messages::protocol::Decoded;
 use tidelog_wire::ids::Partition;
-use tidelog_wire::protocol::Decoded;
 use tidelog_wire::records::{Record, RecordHeader};
 
 use crate::output::{printable, to_json, warn};

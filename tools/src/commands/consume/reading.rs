@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Fetched, Record, Start};
+use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
-use tidelog_wire::protocol::OffsetSpec;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ConsumerOptions, Record, RecordHeader, Start};
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
-use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     BrowsedRecord, Excerpt, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition,
     SearchStart, UnavailablePartitions,
 };
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
 use tokio::io::AsyncWriteExt as _;
 
 use super::format::{Decodings, Format};

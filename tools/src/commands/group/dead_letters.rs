@@ -9,11 +9,11 @@
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
+use tidelog_messages::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, as_cause};
 use tidelog_operations::concurrently::each;
 use tidelog_state::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, as_cause};
 
 use super::{ASKED_AT_ONCE, channel_names, queues};
 use crate::commands::health::text::field;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use tidelog_client::{Client, ConsumerGroupSummary, ErrorCode, GroupLag, GroupLags, ShareGroupSummary};
-use tidelog_wire::protocol::{QueueTotals, QueueUsage};
+use tidelog_messages::protocol::{QueueTotals, QueueUsage};
 
 use super::{behind, queues};
 use crate::error::{CliError, Result};

@@ -5,7 +5,7 @@
 //!
 //! The command line has this rule, because a node of the older release may give the verdict during an upgrade.
 
-use tidelog_wire::protocol::{DiskReport, Finding, FindingKind, Health, Level};
+use tidelog_messages::protocol::{DiskReport, Finding, FindingKind, Health, Level};
 
 /// While a node is away, the others are needed for a majority. So each disk must last this long.
 const FULL_IN_SECONDS_MIN: u64 = 3600;
@@ -43,8 +43,8 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::{Affected, NextStep};
     use tidelog_wire::ids::TimestampMs;
-    use tidelog_wire::protocol::{Affected, NextStep};
 
     use super::*;
 

@@ -3,8 +3,8 @@
 //! Names and errors in a verdict come from clients and other nodes, so all of it is made [`printable`]. No
 //! result ends with a newline.
 
+use tidelog_messages::protocol::{Finding, Health, NextStep};
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::protocol::{Finding, Health, NextStep};
 
 use crate::output::printable;
 use crate::times::{rough_duration, to_the_second};
@@ -75,8 +75,8 @@ fn title(finding: &Finding) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_messages::protocol::{Affected, AffectedChannel, FindingKind, Level, LossBudget};
     use tidelog_wire::ids::NodeId;
-    use tidelog_wire::protocol::{Affected, AffectedChannel, FindingKind, Level, LossBudget};
 
     use super::*;
 

@@ -6,10 +6,10 @@ use std::io::Read;
 
 use serde::Serialize;
 use tidelog_client::{Client, ConsumerOptions, Start};
+use tidelog_messages::protocol::OffsetSpec;
 use tidelog_operations::OperationError;
 use tidelog_operations::import::first_offset;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
 
 use crate::commands::channel::removal::settled_offsets;
 use crate::commands::consume::reading::next_records;

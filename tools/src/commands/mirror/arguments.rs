@@ -1,7 +1,7 @@
 //! The flags and help texts of `tidelog mirror`.
 
 use clap::{Args, Subcommand};
-use tidelog_wire::protocol::{FAILOVER_GAP, MirrorSpec};
+use tidelog_messages::protocol::{FAILOVER_GAP, MirrorSpec};
 
 use crate::confirm::Consent;
 use crate::values::size;

@@ -1,12 +1,12 @@
 //! The results of `tidelog mirror` for people. A source chooses names and messages, so all are made printable.
 
 use indicatif::HumanBytes;
-use tidelog_operations::mirror::JobReport;
-use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     CopyInfo, CopyState, JobOutcome, MirrorCreation, MirrorLag, MirrorPlan, MirrorProblem, MirrorState,
     MirrorStatus, MirroredChannelStatus, PromotedLog, Promotion, PromotionKind,
 };
+use tidelog_operations::mirror::JobReport;
+use tidelog_wire::ids::TimestampMs;
 
 use crate::output::{json_name, or_dash, or_unknown, printable, row, table};
 use crate::times::{rough_duration, to_the_second};

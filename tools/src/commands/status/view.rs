@@ -2,11 +2,11 @@
 
 use indicatif::HumanBytes;
 use serde::{Serialize, Serializer};
+use tidelog_messages::protocol::{DiskInfo, RemovedInfo};
 use tidelog_operations::chain_text;
 use tidelog_wire::ids::{
     Chain, ClusterId, Generation, GroupId, NodeId, Offset, Partition, RaftIndex, ReplicaId, Term,
 };
-use tidelog_wire::protocol::{DiskInfo, RemovedInfo};
 
 use crate::commands::health::Verdict;
 use crate::output::{Answer, or_dash, printable, row, table};

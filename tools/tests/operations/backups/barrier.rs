@@ -4,8 +4,8 @@ use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 use tidelog_client::{BackupProgress, BackupStep, Client};
+use tidelog_messages::protocol::{self, Answer, BarrierStep, Request, RequestError};
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::{self, Answer, BarrierStep, Request, RequestError};
 
 use super::queues::{accept, client_of, start};
 use super::{archived_cluster, incomplete, objects, records};

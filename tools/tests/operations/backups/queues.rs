@@ -10,9 +10,9 @@ use tidelog_client::{
     AcknowledgeType, Client, ClientOptions, DEAD_LETTER_CHANNEL, DeadLetterAction, FailureReport, Job,
     Profile, QueueInfo, Settled, WorkerOptions,
 };
+use tidelog_messages::protocol::{self, QueueRequest, Request};
 use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::protocol::{self, QueueRequest, Request};
 
 use super::{incomplete, objects, records};
 use crate::cluster::{Cluster, flights};

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 use tidelog_client::{BackupProgress, BackupStep, Client, ClientOptions, Profile};
+use tidelog_messages::kafka::{self, ErrorCode, Request, Response};
+use tidelog_messages::protocol::BarrierStep;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::kafka::{self, ErrorCode, Request, Response};
-use tidelog_wire::protocol::BarrierStep;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::barrier::take_step;

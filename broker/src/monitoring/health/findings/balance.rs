@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::protocol::{Finding, FindingKind, HotPartition, Level};
 use tidelog_state::cluster::Want;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
-use tidelog_wire::protocol::{Finding, FindingKind, HotPartition, Level};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
 use crate::monitoring::health::survey::Survey;

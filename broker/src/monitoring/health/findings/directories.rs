@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::protocol::{Finding, FindingKind, Level};
 use tidelog_node::runtime::OtherDirectory;
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{Finding, FindingKind, Level};
 
 use super::draft::{finding, named, person, wait};
 use crate::monitoring::health::survey::Survey;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tidelog_wire::protocol::{Affected, Finding, FindingKind, Level, NextStep};
+use tidelog_messages::protocol::{Affected, Finding, FindingKind, Level, NextStep};
 
 /// Most lines of evidence in one finding, and most numbers in one list.
 pub(super) const LISTED_MAX: usize = 10;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::protocol::{Finding, FindingKind, KeyProblems, Level};
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
-use tidelog_wire::protocol::{Finding, FindingKind, KeyProblems, Level};
 
 use super::draft::{LISTED_MAX, duration, finding, named, person, run};
 use crate::monitoring::health::survey::Survey;

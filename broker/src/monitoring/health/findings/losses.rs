@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_wire::ids::{GroupId, LogId, NodeId};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     DamagedLog, DamagedRange, Finding, FindingKind, GroupHealth, GroupState, Level, NodeReport,
 };
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use super::draft::{LISTED_MAX, counted, finding, last_argument, named, person, run, wait};
 use crate::monitoring::health::survey::Survey;

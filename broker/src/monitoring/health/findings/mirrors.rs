@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     CopyState, Finding, FindingKind, Level, MirrorConcern, MirrorConcernKind, MirrorState, MirrorStatus,
 };
 

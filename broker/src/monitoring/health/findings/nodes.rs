@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::protocol::{Finding, FindingKind, GroupHealth, Level, NodeHealth, NodeState, Presence};
 use tidelog_node::runtime::{CLOCK_TOLERANCE_MS, TimeDoubt};
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NodeHealth, NodeState, Presence};
 
 use super::directories;
 use super::draft::{LISTED_MAX, duration, finding, named, person, wait};

@@ -6,11 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::{
+    Finding, FindingKind, Level, NextStep, QueueTotals, StuckCause, StuckQueues,
+};
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::quoted;
 use tidelog_wire::ids::{LogId, Offset, QueueId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, QueueTotals, StuckCause, StuckQueues};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
 use crate::channels::Channels;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_node::runtime::OtherDirectory;
-use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Finding, FindingKind, GroupHealth, GroupState, Level, NextStep, NodeReport, Presence, ReplicaReport,
 };
+use tidelog_node::runtime::OtherDirectory;
+use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 
 use super::draft::{LISTED_MAX, counted, finding, named, person, wait};
 use crate::monitoring::health::survey::Survey;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{
-    CertificatePurpose, CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level,
-    LimitUse, NodeReport,
+use tidelog_messages::protocol::{
+    CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level, LimitUse, NodeReport,
 };
+use tidelog_wire::certificates::CertificatePurpose;
+use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::draft::{NOTICE, duration, finding, person, run};
 use super::queues::retention_holds;

@@ -1,8 +1,8 @@
 //! Findings about threads and background tasks that make no progress.
 
+use tidelog_messages::protocol::{Finding, FindingKind, GroupHealth, Level, NodeReport};
 use tidelog_node::runtime::BATCH_COMPACTION;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NodeReport};
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
 use crate::monitoring::health::limit_kinds::LimitKind;

@@ -1,6 +1,6 @@
 //! The finding about nodes that cannot refresh the keys of the OIDC provider.
 
-use tidelog_wire::protocol::{Finding, FindingKind, Level};
+use tidelog_messages::protocol::{Finding, FindingKind, Level};
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
 use crate::monitoring::health::limit_kinds::LimitKind;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_messages::protocol::{Finding, FindingKind, Level, OpenRecords, Owner};
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::protocol::{Finding, FindingKind, Level, OpenRecords, Owner};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, person, wait};
 use crate::monitoring::health::survey::Survey;

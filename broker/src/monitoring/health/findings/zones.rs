@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::{Finding, FindingKind, GroupHealth, Level, NextStep};
 use tidelog_state::cluster::Replication;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NextStep};
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person, wait};
 use super::losses::fewest_intact_copies;

@@ -1,7 +1,7 @@
 //! Users and permissions, and the forms that change them. A page never contains a password.
 
 use maud::{Markup, html};
-use tidelog_wire::access::{Acl, Effect, Operation};
+use tidelog_messages::access::{Acl, Effect, Operation};
 
 use crate::admin::console::contents;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};

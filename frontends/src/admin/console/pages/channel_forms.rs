@@ -8,9 +8,9 @@ use maud::{Markup, html};
 use tidelog_broker::Setting;
 use tidelog_broker::{ChannelAppend, NewRecord};
 use tidelog_broker::{with_unit, without_unit};
+use tidelog_messages::protocol::{ChannelInfo, SettingInfo};
 use tidelog_wire::ids::{Generation, Partition};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{ChannelInfo, SettingInfo};
 
 use super::channels::{above, description, setting_value};
 use super::clients;

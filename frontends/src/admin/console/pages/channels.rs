@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use tidelog_broker::Setting;
 use tidelog_broker::with_unit;
-use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     ChannelInfo, ChannelState, GroupState, Health, HeldStart, LogStarts, PartitionInfo, SettingInfo,
 };
+use tidelog_wire::lengths::wide;
 
 use super::{clients, mirrors};
 use crate::admin::console::text;

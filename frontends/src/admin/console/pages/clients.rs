@@ -1,8 +1,8 @@
 //! The list of connections, and the readers of a channel.
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::{ChannelReaders, ClientConnection, ConnectionFilter, Reader, ReaderKind};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{ChannelReaders, ClientConnection, ConnectionFilter, Reader, ReaderKind};
 
 use crate::admin::console::visit::{Page, Visit, link, within};
 use crate::admin::console::widgets::Column::{Number, Text};

@@ -1,7 +1,7 @@
 //! The overview below the verdict, the events, and the acknowledgement of a loss.
 
 use maud::{Markup, html};
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage, EventsRequest, Health, NodeHealth, NodeLoad,
     NodeState, Presence,
 };

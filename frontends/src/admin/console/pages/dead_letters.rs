@@ -1,8 +1,8 @@
 //! The dead letters on the page of a share group, and the forms that retry or discard them.
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo};
 use tidelog_wire::ids::{Generation, Offset, Partition};
-use tidelog_wire::protocol::{DeadLetterAction, DeadLetterInfo};
 
 use crate::admin::console::visit::{Outcome, Page, Visit, link, within};
 use crate::admin::console::widgets::Column::{Actions, Number, Text};

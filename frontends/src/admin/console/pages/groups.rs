@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::{ConsumerGroupInfo, GroupLag, GroupLags};
 use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{ConsumerGroupInfo, GroupLag, GroupLags};
 
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Sorted, Text};

@@ -3,9 +3,11 @@
 //! These pages use the reports of the nodes. They name each node without one, because its part is unknown.
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::{
+    ArchiveReport, EventKind, EventPage, GroupState, Health, NodeReport, Transfer,
+};
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{ArchiveReport, EventKind, EventPage, GroupState, Health, NodeReport, Transfer};
 
 use super::cluster::newest_events;
 use crate::admin::console::text;

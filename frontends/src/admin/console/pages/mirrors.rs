@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
+use tidelog_messages::protocol::{CopyState, MirrorConcernKind, MirrorLag, MirrorState, MirrorStatus};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{CopyState, MirrorConcernKind, MirrorLag, MirrorState, MirrorStatus};
 
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::Column::{self, Number, Text};

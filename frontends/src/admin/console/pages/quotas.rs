@@ -1,7 +1,7 @@
 //! Quotas, and the forms that change them.
 
 use maud::{Markup, html};
-use tidelog_wire::quotas::{Direction, Entity, Rates};
+use tidelog_messages::quotas::{Direction, Entity, Rates};
 
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::Column::{Actions, Number, Text};

@@ -5,13 +5,13 @@
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use tidelog_operations::reset_offsets::ResetTo;
-use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
-use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{
+use tidelog_messages::protocol::{
     Decoded, Excerpt, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition, SearchStart,
     UnavailablePartitions,
 };
+use tidelog_operations::reset_offsets::ResetTo;
+use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::channels::above;
 use super::positions::{POSITIONS, position};

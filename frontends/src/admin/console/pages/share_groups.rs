@@ -1,7 +1,9 @@
 //! The share groups in the list of groups, and one of them with its work queues, members and settings.
 
 use maud::{Markup, html};
-use tidelog_wire::protocol::{ConsumerMemberInfo, QueueUsage, SettingInfo, StuckCause, SubscriptionUsage};
+use tidelog_messages::protocol::{
+    ConsumerMemberInfo, QueueUsage, SettingInfo, StuckCause, SubscriptionUsage,
+};
 
 use super::channels::setting_value;
 use super::dead_letters;

@@ -1,7 +1,7 @@
 //! The partitions that open transactions hold back, and one transactional id.
 
 use maud::{Markup, html};
-use tidelog_wire::protocol::{OpenRecords, Owner, TransactionInfo};
+use tidelog_messages::protocol::{OpenRecords, Owner, TransactionInfo};
 
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Text};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidelog_broker::Broker;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup, ErrorCode,
 };
 

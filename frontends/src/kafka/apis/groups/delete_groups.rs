@@ -1,7 +1,7 @@
 //! `DeleteGroups`.
 
 use tidelog_broker::Broker;
-use tidelog_wire::kafka::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, ErrorCode};
+use tidelog_messages::kafka::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, ErrorCode};
 
 use crate::kafka::errors::of_share_group;
 

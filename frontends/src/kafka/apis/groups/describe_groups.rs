@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidelog_broker::Broker;
-use tidelog_wire::kafka::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, ErrorCode};
+use tidelog_messages::kafka::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, ErrorCode};
 
 use crate::kafka::apis::authorized;
 

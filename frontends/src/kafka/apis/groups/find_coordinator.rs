@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use tidelog_broker::{Broker, BrokerError};
+use tidelog_messages::kafka::{Coordinator, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::kafka::{Coordinator, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse};
 
 /// Since this version, one request asks for several coordinators.
 const FIND_MANY: i16 = 4;

@@ -1,7 +1,7 @@
 //! `Heartbeat` of a member of a classic group.
 
 use tidelog_broker::ConsumerGroups;
-use tidelog_wire::kafka::{ErrorCode, HeartbeatRequest, HeartbeatResponse};
+use tidelog_messages::kafka::{ErrorCode, HeartbeatRequest, HeartbeatResponse};
 
 pub(super) async fn answer(groups: ConsumerGroups<'_>, request: HeartbeatRequest) -> HeartbeatResponse {
     HeartbeatResponse { error_code: code(groups.heartbeat(request).await), ..HeartbeatResponse::default() }

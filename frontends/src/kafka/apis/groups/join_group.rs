@@ -1,7 +1,7 @@
 //! `JoinGroup`.
 
 use tidelog_broker::{ClientInfo, ConsumerGroups, JoinOptions};
-use tidelog_wire::kafka::{JoinGroupRequest, JoinGroupResponse};
+use tidelog_messages::kafka::{JoinGroupRequest, JoinGroupResponse};
 
 /// Since this version, a new member joins twice, the second time with its id.
 const ID_REQUIRED: i16 = 4;

@@ -1,7 +1,9 @@
 //! `LeaveGroup`: a member leaves, or an administrator removes members.
 
 use tidelog_broker::ConsumerGroups;
-use tidelog_wire::kafka::{ErrorCode, LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse};
+use tidelog_messages::kafka::{
+    ErrorCode, LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
+};
 
 /// Since this version, one request removes several members.
 const LEAVE_MANY: i16 = 3;

@@ -1,7 +1,7 @@
 //! `ListGroups`: the groups that this node coordinates.
 
 use tidelog_broker::Broker;
-use tidelog_wire::kafka::{ErrorCode, ListGroupsRequest, ListGroupsResponse};
+use tidelog_messages::kafka::{ErrorCode, ListGroupsRequest, ListGroupsResponse};
 
 pub(super) fn answer(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {
     let is_wanted = |wanted: &[String], name: &str| {

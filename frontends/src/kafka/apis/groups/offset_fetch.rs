@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::ConsumerGroups;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse, OffsetFetchResponseGroup,
 };
 

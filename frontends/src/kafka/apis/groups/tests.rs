@@ -3,9 +3,8 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use tidelog_wire::access::{Operation, Principal};
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Operation, Principal};
+use tidelog_messages::kafka::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, DescribeGroupsRequest,
     ErrorCode, FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest,
     ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -13,7 +12,8 @@ use tidelog_wire::kafka::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponsePartition,
     OffsetFetchResponseTopic, Request, SyncGroupRequest,
 };
-use tidelog_wire::protocol::{AccessRequest, NewChannel};
+use tidelog_messages::protocol::{AccessRequest, NewChannel};
+use tidelog_wire::ids::NodeId;
 
 use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access};
 use tidelog_broker::{Broker, ClientInfo};

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::Broker;
-use tidelog_wire::access::{Acl, Operation};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Acl, Operation};
+use tidelog_messages::kafka::{
     AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilter,
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
     DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse, ErrorCode,
 };
-use tidelog_wire::protocol::AccessRequest;
+use tidelog_messages::protocol::AccessRequest;
 
 use super::bindings::{self, ALL, DENY, Pattern, Shown};
 use super::changes::Changes;

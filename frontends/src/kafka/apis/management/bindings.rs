@@ -5,15 +5,15 @@
 //! A binding that no rule expresses is refused, because a similar rule could allow more. In particular, a `*` at the
 //! end of a name is an ordinary character for Kafka, and stands for any rest here.
 
-use tidelog_wire::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
-pub(super) use tidelog_wire::kafka::bindings::{
+use tidelog_messages::access::{Acl, Effect, Operation, Principal, Resource, ResourceKind};
+pub(super) use tidelog_messages::kafka::bindings::{
     ALL, ALLOW, ANY, CLUSTER, DENY, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID, WILDCARD,
     operations,
 };
-use tidelog_wire::kafka::bindings::{
+use tidelog_messages::kafka::bindings::{
     ANONYMOUS, CLUSTER_NAME, host, number, permission_type, principal, range, resource,
 };
-use tidelog_wire::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
+use tidelog_messages::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
 
 use crate::kafka::errors::Refused;
 

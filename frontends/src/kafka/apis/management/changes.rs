@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use tidelog_broker::Broker;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::kafka::ErrorCode;
-use tidelog_wire::protocol::{AccessRequest, Request, Retry};
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::ErrorCode;
+use tidelog_messages::protocol::{AccessRequest, Request, Retry};
 
 use crate::kafka::errors::{self, Refused};
 

@@ -10,14 +10,14 @@ use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
 use tidelog_broker::Broker;
-use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tidelog_wire::access::{KeysChange, KeysChanges, Operation, Principal, SALT_BYTES};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{KeysChange, KeysChanges, Operation, Principal, SALT_BYTES};
+use tidelog_messages::kafka::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult, ErrorCode, ScramCredentialInfo, ScramCredentialUpsertion,
 };
-use tidelog_wire::protocol::AccessRequest;
+use tidelog_messages::protocol::AccessRequest;
+use tidelog_tls::scram::{ScramHash, ScramKeys};
 
 use super::changes::Changes;
 use crate::kafka::errors::{self, Refused};

@@ -4,13 +4,13 @@
 //! term. The times of the last fetches are unknown, because followers do not fetch.
 
 use tidelog_broker::Broker;
-use tidelog_wire::address::Address;
-use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, RaftIndex};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     DescribeQuorumRequest, DescribeQuorumResponse, ErrorCode, QuorumListener, QuorumNode, QuorumPartition,
     QuorumReplica, QuorumTopic,
 };
-use tidelog_wire::protocol::{Answer, GroupInfo, MemberNode, ReplicaRole, Request};
+use tidelog_messages::protocol::{Answer, GroupInfo, MemberNode, ReplicaRole, Request};
+use tidelog_wire::address::Address;
+use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, RaftIndex};
 
 use crate::kafka::brokers::{host_of, number_of};
 use crate::kafka::errors::{self, Refused};

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_broker::{Broker, Election};
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::GroupId;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{
     ElectLeadersRequest, ElectLeadersResponse, ElectLeadersTopic, ErrorCode, PartitionElectionResult,
     ReplicaElectionResult,
 };
+use tidelog_wire::ids::GroupId;
 
 use crate::kafka::errors::{self, Refused};
 

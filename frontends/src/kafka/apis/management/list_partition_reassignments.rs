@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::Broker;
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ErrorCode, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
-use tidelog_wire::protocol::{MemberGroup, Want};
+use tidelog_messages::protocol::{MemberGroup, Want};
 
 use crate::kafka::brokers::number_of;
 use crate::kafka::errors::{self, Refused};

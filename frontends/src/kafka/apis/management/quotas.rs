@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::Broker;
-use tidelog_wire::access::Operation;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse, ErrorCode, FloatBits, QuotaAlteration, QuotaAlterationResult, QuotaEntity,
     QuotaEntry, QuotaOperation, QuotaValue,
 };
-use tidelog_wire::protocol::AccessRequest;
-use tidelog_wire::quotas::{Direction, Entity, Name, QuotaChange, RATE_MAX, RateChange, Rates};
+use tidelog_messages::protocol::AccessRequest;
+use tidelog_messages::quotas::{Direction, Entity, Name, QuotaChange, RATE_MAX, RateChange, Rates};
 
 use super::changes::Changes;
 use crate::kafka::errors::{self, Refused};

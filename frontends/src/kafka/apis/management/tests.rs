@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 
 use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access, set_quota};
 use tidelog_broker::{Broker, NewSettings, Principal};
+use tidelog_messages::kafka::*;
+use tidelog_messages::protocol::{AccessRequest, MemberGroup, NewChannel, Want, WantedReplica};
+use tidelog_messages::quotas::Rates;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
-use tidelog_wire::kafka::*;
-use tidelog_wire::protocol::{AccessRequest, MemberGroup, NewChannel, Want, WantedReplica};
-use tidelog_wire::quotas::Rates;
 
 use super::bindings::{ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID};
 use super::{acls, credentials, describe_quorum, elect_leaders, list_partition_reassignments, quotas};

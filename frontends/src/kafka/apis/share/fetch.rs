@@ -12,15 +12,15 @@ use std::time::Duration;
 use tidelog_broker::{
     Broker, BrokerError, ChannelRef, Later, PendingAcknowledgements, TakeLimits, TakenRecords, Worker,
 };
-use tidelog_wire::access::Operation;
-use tidelog_wire::fields::TEXT_BYTES_MAX;
-use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     AcknowledgementBatch, AcquiredRecords, Batches, ErrorCode, ShareAcknowledgePartitionResponse,
     ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
     ShareFetchPartitionResponse, ShareFetchRequest, ShareFetchResponse, ShareFetchTopicResponse, ShareTopic,
 };
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, QUEUE_RECORDS_PER_REQUEST_MAX};
+use tidelog_messages::protocol::{AcknowledgeType, Acknowledgement, QUEUE_RECORDS_PER_REQUEST_MAX};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
+use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 
 use super::ERROR_PAUSE;
 use crate::budget::ResponseBudget;

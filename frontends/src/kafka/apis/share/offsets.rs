@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef};
-use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareOffsetsPartitionResponse,
     AlterShareOffsetsTopicResponse, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
     DeleteShareOffsetsTopicResponse, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
     ErrorCode, ShareOffsetsGroup, ShareOffsetsGroupResponse, ShareOffsetsPartitionResponse,
     ShareOffsetsTopic, ShareOffsetsTopicResponse,
 };
-use tidelog_wire::protocol::{QueueInfo, ShareGroupInfo};
+use tidelog_messages::protocol::{QueueInfo, ShareGroupInfo};
+use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 
 use super::unknown_group;
 use crate::kafka::errors::{self, Refused, of_any, of_share_group};

@@ -1,12 +1,12 @@
 //! `AddPartitionsToTxn`: adds all partitions of a request to a transaction, or none.
 
 use tidelog_broker::{Broker, ChannelRef, TransactionSession};
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::LogId;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::kafka::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult, ErrorCode,
 };
+use tidelog_wire::ids::LogId;
 
 use crate::kafka::errors::{self, Knows};
 

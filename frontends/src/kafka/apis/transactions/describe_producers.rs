@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef};
-use tidelog_wire::access::Operation;
-use tidelog_wire::kafka::{
+use tidelog_messages::access::Operation;
+use tidelog_messages::kafka::{
     ActiveProducer, DescribeProducersRequest, DescribeProducersResponse, PartitionProducers, TopicProducers,
 };
 

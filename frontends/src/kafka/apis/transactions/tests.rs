@@ -2,9 +2,9 @@
 
 use tidelog_broker::test_node::{LIMITS, TIMEOUT, TestNode, acl, change_access};
 use tidelog_broker::{Broker, Principal, TransactionSession};
+use tidelog_messages::kafka::*;
+use tidelog_messages::protocol::{AccessRequest, NewChannel};
 use tidelog_wire::ids::ProducerEpoch;
-use tidelog_wire::kafka::*;
-use tidelog_wire::protocol::{AccessRequest, NewChannel};
 
 /// The codes for a producer of `shop` that adds `orders` and `billing`, stages an offset of them, and aborts.
 async fn transact(

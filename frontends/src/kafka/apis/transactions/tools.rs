@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_broker::{Broker, BrokerError, compile_pattern};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction, ErrorCode,
     ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, TransactionTopic,
 };
-use tidelog_wire::protocol::{TransactionInfo, TransactionStatus, TransactionSummary};
+use tidelog_messages::protocol::{TransactionInfo, TransactionStatus, TransactionSummary};
 use tokio::time::timeout;
 
 use crate::kafka::errors::{self, Knows};

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use tidelog_messages::protocol::EVENT_TEXT_BYTES_MAX;
 use tidelog_state::cluster::events::one_line;
-use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 
 use super::{StallCause, Watched, locked};
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tidelog_client::{ConsumerOptions, QueueInfo, Record, Start, WorkerOptions};
+use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::OffsetSpec;
 
 use super::{BACKUPS, BUSY, CHANNEL, Fate, IDLE, JobId, Jobs, LETTERS, WAIT, now_ms, queues_of, settings};
 use crate::disaster::kafka::retry;

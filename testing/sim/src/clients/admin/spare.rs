@@ -3,8 +3,8 @@
 //! Not here: when the cluster may delete it (`crate::oracle::log_start`).
 
 use tidelog_broker::Setting;
+use tidelog_messages::protocol::NewChannel;
 use tidelog_state::channels::settings::UNUSED_MS_MIN;
-use tidelog_wire::protocol::NewChannel;
 
 use crate::clients::protocol::{Call, Request, Response};
 use crate::clients::{Client, Context};

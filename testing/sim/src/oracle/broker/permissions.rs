@@ -3,7 +3,7 @@
 //! A node that cannot know must say neither yes nor no (docs/operations/cut-off.md). The right of the guest and its
 //! denial are each a [`Register`]. The checker gets each change and each decision where a node serves it.
 
-use tidelog_wire::access::Effect;
+use tidelog_messages::access::Effect;
 use tidelog_wire::ids::NodeId;
 
 use super::register::Register;

@@ -4,9 +4,9 @@
 //!
 //! Not here: the contents of letters ([`super::letters`]).
 
+use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
 use tidelog_state::queues::{DeadLetter, Failure, Letter, RecordState, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
 
 use super::ledger::{Entry, Ledger, RecordHistory};
 use super::{LETTERS, NEVER_AGAIN, NONE_LOST, Others, Queues};

@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use tidelog_messages::access::Acl;
+use tidelog_messages::protocol::FailureReport;
 use tidelog_state::queues::Letter;
-use tidelog_wire::access::Acl;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
-use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::records::Record;
 
 use super::records::{Log, header};

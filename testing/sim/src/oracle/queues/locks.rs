@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_messages::protocol::{AcknowledgeType, FailureReport};
 use tidelog_state::queues::{Holder, Unfinished};
 use tidelog_wire::ids::{LogId, NodeId, Offset, Term};
-use tidelog_wire::protocol::{AcknowledgeType, FailureReport};
 
 use super::Moment;
 use crate::coverage::Seen;

@@ -7,9 +7,9 @@
 //!
 //! The ledger takes no finished record again. So no delivery begins after a confirmed accept.
 
+use tidelog_messages::protocol::AcknowledgeType;
 use tidelog_state::queues::{Holder, RecordState};
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::AcknowledgeType;
 use tidelog_wire::records::{DELIVER_AT, Record};
 
 use super::locks::Lock;

@@ -1,11 +1,11 @@
 //! Shows the violations that no seeded defect causes.
 
+use tidelog_messages::protocol::{AcknowledgeType, Acquired, DeadLetterAction, Settled};
 use tidelog_state::queues::{
     DeadLetter, Failure, Holder, Opening, Progress, QueueChange, RecordState, Unfinished,
 };
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{LeaderEpoch, Partition};
-use tidelog_wire::protocol::{AcknowledgeType, Acquired, DeadLetterAction, Settled};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
 use super::*;

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidelog_archive::{Archive, Objects as _};
 use tidelog_broker::Broker;
+use tidelog_messages::protocol::{self, BackupProgress, BackupStep, PendingAnswer, Request, RequestError};
 use tidelog_node::unsafe_recovery::survey::uncovered;
 use tidelog_operations::restore::{Scratch, Wanted};
 use tidelog_operations::{AdminClient, backup, import, restore};
 use tidelog_sim::backups::Tool;
 use tidelog_state::checkpoint::Uncovered;
-use tidelog_wire::protocol::{self, BackupProgress, BackupStep, PendingAnswer, Request, RequestError};
 
 use super::*;
 

@@ -6,9 +6,11 @@
 
 use bytes::BytesMut;
 use crc32c::{crc32c, crc32c_combine};
+use tidelog_messages::kafka::{
+    PartitionProduceData, ProduceRequest, Request, TopicProduceData, encode_request,
+};
 use tidelog_wire::batch::{Batch, BatchHeader, Codec, HEADER_BYTES, PREFIX_BYTES, ProducerStamp};
 use tidelog_wire::ids::{ProducerEpoch, TimestampMs};
-use tidelog_wire::kafka::{PartitionProduceData, ProduceRequest, Request, TopicProduceData, encode_request};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
 
 use super::arguments::RECORD_BYTES;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Parser as _;
+use tidelog_messages::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
-use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

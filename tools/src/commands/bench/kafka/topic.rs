@@ -7,12 +7,12 @@ use std::cell::Cell;
 use std::fmt;
 
 use tidelog_kafka_client::{Connection, Security};
-use tidelog_wire::ids::{ProducerEpoch, ProducerId};
-use tidelog_wire::kafka::{
+use tidelog_messages::kafka::{
     ApiKey, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteTopicState, DeleteTopicsRequest,
     ErrorCode, InitProducerIdRequest, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, Request, Response,
 };
+use tidelog_wire::ids::{ProducerEpoch, ProducerId};
 
 use super::arguments::{Kafka, Load, Servers};
 use super::fault::{Fault, retried};

@@ -1,6 +1,6 @@
 use tidelog_client::{NodeInfo, WantedReplica};
+use tidelog_messages::protocol::{DiskInfo, RecoveryProgress};
 use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, RaftIndex, ReplicaId, Term};
-use tidelog_wire::protocol::{DiskInfo, RecoveryProgress};
 
 use super::*;
 use crate::output::Answer as _;

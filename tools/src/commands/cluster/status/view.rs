@@ -1,8 +1,8 @@
 //! The result of `tidelog cluster status`, as JSON and as text.
 
 use serde::Serialize;
+use tidelog_messages::protocol::{GroupInfo, NodeState, ReplicaRole};
 use tidelog_wire::ids::{ClusterId, GroupId, NodeId, RaftIndex, ReplicaId, Term};
-use tidelog_wire::protocol::{GroupInfo, NodeState, ReplicaRole};
 
 use crate::commands::health::Verdict;
 use crate::commands::status::view::{GROUP_LEGEND, group_name, silent_nodes};

@@ -24,7 +24,7 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::{Errno, FdFlags, fcntl_dupfd_cloexec, fcntl_setfd, ioctl_fionread};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use tidelog_client::{Job, Record};
-use tidelog_wire::protocol::FAILURE_OUTPUT_BYTES_MAX;
+use tidelog_messages::protocol::FAILURE_OUTPUT_BYTES_MAX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Stderr};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
