@@ -19,6 +19,11 @@ env:
 
 jobs:
   verify:
+    name: ${{ matrix.stage }}
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [lints, tests, system]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
@@ -29,4 +34,11 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: cargo xtask verify --install
+      # Keeps the compiled dependencies of each stage until Cargo.lock or the compiler changes.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stage }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: cargo xtask verify --install "$STAGE"
+        env:
+          STAGE: ${{ matrix.stage }}

@@ -5,10 +5,11 @@
 //!
 //! Not here: how the steps run ([`crate::gate`]).
 
+use std::ffi::OsString;
 use std::num::NonZeroU32;
 
 use crate::debian::{self, Package};
-use crate::gate::{self, Runner, Step};
+use crate::gate::{self, Lane, Stage, Step};
 use crate::programs::{Failure, Result, Workspace};
 use crate::steps::GATE_TEST_SEED;
 
@@ -21,23 +22,24 @@ const NAMESPACES: &[Package] = &[debian::PYTHON, debian::IP, debian::NFT];
 
 /// The checks that each change must pass. Fast ones come first.
 fn gate() -> Vec<Step> {
+    use Lane::{First, Idle, Second};
+    use Stage::{Lints, System, Tests};
     vec![
-        Step::task("format"),
-        Step::task("tidy"),
-        Step::task("ruff").needs(PYTHON),
-        Step::task("features"),
-        Step::task("lock-files"),
-        Step::task("clippy").beside(),
-        Step::task("build"),
-        Step::task("simulation").beside(),
-        Step::task("mirror-simulation").beside(),
-        Step::new("exhaustive-tests", "test exhaustive::").beside(),
-        Step::new("tests", "test -- --skip exhaustive::"),
-        Step::new("kafka", "kafka-clients --quick").needs(&[debian::PYTHON, debian::KCAT]),
-        Step::new("cut-over", "mirror --quick").needs(PYTHON),
-        Step::task("tokens").needs(PYTHON),
-        Step::new("keys", "encryption --quick").needs(PYTHON),
-        Step::task("disaster"),
+        Step::task("format").at(Lints, First),
+        Step::task("tidy").at(Lints, First),
+        Step::task("features").at(Lints, First),
+        Step::task("lock-files").at(Lints, First),
+        Step::task("clippy").at(Lints, First),
+        Step::task("ruff").at(Lints, Second).needs(PYTHON),
+        Step::task("build").at(Tests, First),
+        Step::task("test").at(Tests, First),
+        Step::new("kafka", "kafka-clients --quick").at(System, First).needs(&[debian::PYTHON, debian::KCAT]),
+        Step::task("disaster").at(System, First),
+        Step::task("tokens").at(System, Second).needs(PYTHON),
+        Step::new("cut-over", "mirror --quick").at(System, Second).needs(PYTHON),
+        Step::new("keys", "encryption --quick").at(System, Second).needs(PYTHON),
+        Step::task("simulation").at(System, Idle),
+        Step::task("mirror-simulation").at(System, Idle),
     ]
 }
 
@@ -52,7 +54,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("book"),
         Step::task("crates"),
         Step::task("clippy-variants"),
-        Step::new("properties", format!("test --seed {}", GATE_TEST_SEED + seed)),
+        Step::new("full-tests", format!("test --full --seed {}", GATE_TEST_SEED + seed)),
         Step::new("simulations", format!("simulation --seeds {}", seeds(500))),
         Step::new("mirror-simulations", format!("mirror-simulation --seeds {}", seeds(1_000))),
         Step::task("defects"),
@@ -102,8 +104,8 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
     ]
 }
 
-/// Runs `cargo xtask verify`. `runner` runs the tasks of the selected checks.
-pub(crate) fn verify(workspace: &Workspace, mut options: pico_args::Arguments, runner: Runner) -> Result<()> {
+/// Runs `cargo xtask verify`.
+pub(crate) fn verify(workspace: &Workspace, mut options: pico_args::Arguments) -> Result<()> {
     let (lists, is_json) = (options.contains("--list"), options.contains("--json"));
     let installs = options.contains("--install");
     let steps = select(options)?;
@@ -121,10 +123,10 @@ pub(crate) fn verify(workspace: &Workspace, mut options: pico_args::Arguments, r
     if installs {
         debian::install(workspace, steps.iter().flat_map(|step| &step.packages))?;
     }
-    gate::run(workspace, &steps, runner)
+    gate::run(workspace, &steps)
 }
 
-/// The named checks, or else those of the gate, or with `--long` the longer ones. `--shard K/N` keeps every Nth of them.
+/// The named checks and stages, or else those of the gate, or with `--long` the longer ones. `--shard K/N` keeps every Nth of them.
 fn select(mut options: pico_args::Arguments) -> Result<Vec<Step>> {
     let is_long = options.contains("--long");
     let long = long(options.opt_value_from_str("--seed")?.unwrap_or(NonZeroU32::MIN));
@@ -132,10 +134,11 @@ fn select(mut options: pico_args::Arguments) -> Result<Vec<Step>> {
     let names = options.finish();
     let steps = if !names.is_empty() {
         let all: Vec<Step> = gate().into_iter().chain(long).collect();
-        if let Some(unknown) = names.iter().find(|name| all.iter().all(|step| *name != step.name)) {
+        let selects = |name: &OsString, step: &Step| name == step.name || name == step.stage.name();
+        if let Some(unknown) = names.iter().find(|name| !all.iter().any(|step| selects(name, step))) {
             return Err(Failure::Usage { problem: format!("there is no check `{}`", unknown.display()) });
         }
-        all.into_iter().filter(|step| names.iter().any(|name| name == step.name)).collect()
+        all.into_iter().filter(|step| names.iter().any(|name| selects(name, step))).collect()
     } else if is_long {
         long
     } else {
@@ -180,6 +183,14 @@ mod tests {
         let tasks = crate::TASKS.iter().filter_map(|(usage, _)| usage.split(' ').next());
         assert_eq!(listed, tasks.chain(crate::system::TASKS.iter().map(|task| task.name)).collect());
         assert_eq!(steps.iter().map(|step| step.name).collect::<BTreeSet<_>>().len(), steps.len());
+    }
+
+    #[test]
+    fn the_jobs_of_the_workflow_together_run_the_gate() {
+        let workflow = include_str!("../../.github/workflows/gate.yml");
+        let (_, stages) = workflow.split_once("stage: [").unwrap();
+        let (stages, _) = stages.split_once(']').unwrap();
+        assert_eq!(stages.split(", ").flat_map(names).collect::<Vec<_>>(), names(""));
     }
 
     #[test]

@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn the_failure_names_the_missing_packages() {
-        let workspace = Workspace { root: ".".into(), target: "target".into(), background_log: None };
+        let workspace = Workspace { root: ".".into(), target: "target".into() };
         let (present, absent) =
             (package("dash", "command -v sh"), package("absent", "command -v no-such-program"));
         assert!(require(&workspace, &[present]).is_ok());

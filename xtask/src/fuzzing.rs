@@ -67,7 +67,7 @@ pub(crate) fn run(workspace: &Workspace, seconds: u32, only: Option<&str>) -> Re
         }
     };
     std::thread::scope(|scope| {
-        for _ in 0..crate::steps::cores() {
+        for _ in 0..crate::programs::cores() {
             scope.spawn(work);
         }
     });

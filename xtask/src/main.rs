@@ -4,7 +4,7 @@
 //! that you can repeat a failed one alone. A tool that a task needs is installed below the target
 //! directory, never into the user's home.
 //!
-//! This program compiles before anything else can, so it has one small dependency. No crate of the
+//! This program compiles before anything else can, so it has few and small dependencies. No crate of the
 //! product depends on it.
 
 mod checks;
@@ -12,24 +12,28 @@ mod debian;
 mod fuzzing;
 mod gate;
 mod programs;
+mod queue;
 mod steps;
+mod supervisor;
 mod system;
 mod tidy;
 mod tree;
 mod workflows;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::programs::{Failure, Result, Workspace};
+use crate::steps::TestSize;
 
 /// Every task with its options and its purpose, as `--help` prints them. [`system::TASKS`] has further ones.
 const TASKS: &[(&str, &str)] = &[
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("build", "build the programs and the tests"),
     (
-        "test [--seed N] [ARGS]",
-        "build the programs, then run the tests; the seed is that of the property tests",
+        "test [--full] [--seed N] [TEXT...]",
+        "run all tests, or those with a TEXT in their name; --full tries more cases, --seed others",
     ),
     (
         "verify [--long] [NAME...]",
@@ -39,12 +43,15 @@ const TASKS: &[(&str, &str)] = &[
     ("tidy", "check rules of the tree that no compiler checks"),
     ("deny", "check licences, banned crates and sources of all dependencies"),
     ("advisories", "check all dependencies against today's security advisories"),
-    ("features", "check that a server gets no seeded defects and no other feature for tests"),
+    (
+        "features",
+        "check that a server gets no feature for tests, and that demo and tests share their dependencies",
+    ),
     ("lock-files", "check that the other workspaces with our crates have current lock files"),
     ("workflows", "check the workflows for GitHub Actions with actionlint"),
     ("ruff", "lint the Python of testing/system and packaging, and check its formatting"),
     ("clippy", "lint every target; a warning is an error"),
-    ("clippy-variants", "lint a server without seeded defects, one with traces, and the interleavings"),
+    ("clippy-variants", "lint a server without seeded defects, that of the demo, one with traces, and more"),
     ("docs", "build the documentation of every crate; a broken link is an error"),
     ("book", "render docs/ with a search, to TARGET/book/index.html"),
     ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
@@ -75,13 +82,15 @@ const TASKS: &[(&str, &str)] = &[
 type Task = fn(&Workspace) -> Result<()>;
 
 fn main() -> ExitCode {
-    match start(pico_args::Arguments::from_env()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            eprintln!("error: {failure}");
-            ExitCode::from(failure.exit_code())
-        }
-    }
+    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let result = match arguments.split_first() {
+        Some((first, rest)) if first == supervisor::COMMAND => supervisor::supervise(rest),
+        Some(_) | None => start(pico_args::Arguments::from_vec(arguments)).map(|()| ExitCode::SUCCESS),
+    };
+    result.unwrap_or_else(|failure| {
+        eprintln!("error: {failure}");
+        ExitCode::from(failure.exit_code())
+    })
 }
 
 /// Runs the task that the first argument names, or prints the help.
@@ -99,10 +108,10 @@ fn start(mut arguments: pico_args::Arguments) -> Result<()> {
 fn help() -> String {
     let mut help = "Usage: cargo xtask TASK [OPTIONS]\n\n".to_owned();
     for (usage, about) in TASKS {
-        help.push_str(&format!("  {usage:<32} {about}\n"));
+        help.push_str(&format!("  {usage:<34} {about}\n"));
     }
     for system::Task { name, about, .. } in system::TASKS {
-        help.push_str(&format!("  {:<32} {about}\n", format!("{name} [ARGS]")));
+        help.push_str(&format!("  {:<34} {about}\n", format!("{name} [ARGS]")));
     }
     help.push_str("\nThe task passes ARGS to the program that it starts. Add --help to list them.\n");
     help.push_str(
@@ -130,10 +139,11 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
         "crash-states" => steps::crash_states(workspace, &options.finish()),
         "chaos" => steps::chaos(workspace, &options.finish()),
         "disaster" => steps::disaster(workspace, &options.finish()),
-        "verify" => checks::verify(workspace, options, run_line),
+        "verify" => checks::verify(workspace, options),
         "test" => {
-            let seed = options.opt_value_from_str("--seed")?;
-            steps::test(workspace, seed.unwrap_or(steps::GATE_TEST_SEED), &options.finish())
+            let seed = options.opt_value_from_str("--seed")?.unwrap_or(steps::GATE_TEST_SEED);
+            let size = if options.contains("--full") { TestSize::Full } else { TestSize::Small };
+            steps::test(workspace, seed, size, &names(options)?)
         }
         "simulation" => {
             let seeds: Option<String> = options.opt_value_from_str("--seeds")?;
@@ -152,13 +162,6 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
             work(workspace)
         }
     }
-}
-
-/// Runs a task of a check. Spaces separate its name and its arguments.
-fn run_line(workspace: &Workspace, line: &str) -> Result<()> {
-    let mut words = line.split(' ');
-    let name = words.next().unwrap_or_default();
-    run(workspace, name, pico_args::Arguments::from_vec(words.map(Into::into).collect()))
 }
 
 /// The function of a task without options.
@@ -188,6 +191,16 @@ fn programs_option(options: &mut pico_args::Arguments) -> Result<Option<PathBuf>
     Ok(options.opt_value_from_os_str("--programs", |folder| std::path::absolute(folder))?)
 }
 
+/// The remaining arguments, if none of them is an option.
+fn names(options: pico_args::Arguments) -> Result<Vec<String>> {
+    let names: Vec<String> =
+        options.finish().iter().map(|name| name.to_string_lossy().into_owned()).collect();
+    match names.iter().find(|name| name.starts_with('-')) {
+        Some(option) => Err(Failure::Usage { problem: format!("unknown argument `{option}`") }),
+        None => Ok(names),
+    }
+}
+
 fn reject_remaining(options: pico_args::Arguments) -> Result<()> {
     match options.finish().first() {
         None => Ok(()),
@@ -199,15 +212,19 @@ fn reject_remaining(options: pico_args::Arguments) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::OsString;
-
     use super::*;
+
+    fn run_line(workspace: &Workspace, line: &str) -> Result<()> {
+        let mut words = line.split(' ');
+        let name = words.next().unwrap();
+        run(workspace, name, pico_args::Arguments::from_vec(words.map(Into::into).collect()))
+    }
 
     /// A task must not ignore an unknown option, such as `tidy --seeds`.
     #[test]
     fn unknown_tasks_and_arguments_are_rejected() {
         let workspace = Workspace::find().unwrap();
-        for line in ["polish", "format --fast", "tidy --seeds 1..2", "fuzz --seconds many", "verify --json"] {
+        for line in ["polish", "test --ful", "tidy --seeds 1..2", "fuzz --seconds many", "verify --json"] {
             assert!(matches!(run_line(&workspace, line), Err(Failure::Usage { .. })), "{line}");
         }
     }

@@ -6,22 +6,17 @@
 //! `cargo run` sets environment variables that some build scripts watch. Child processes do not
 //! inherit them; otherwise each task would rebuild `ring`.
 //!
-//! No other file of `xtask` reads the clock or starts processes.
+//! Not here: programs with a time limit, whose processor time counts ([`crate::supervisor`]).
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 /// Beginnings of the variables that `cargo run` sets and that build scripts of dependencies watch.
 const CARGO_RUN_VARIABLES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
-/// How long to wait for the end of a program's output after its exit. A process that it left behind may keep the pipe open.
-const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Most characters that the gate repeats of the message of a failed test.
-const MESSAGE_CHARS_MAX: usize = 300;
 
 /// The result of a step of a task.
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
@@ -35,8 +30,12 @@ pub(crate) enum Failure {
     NotByCargo,
     /// A program could not be started.
     Start { command: String, source: io::Error },
-    /// A program exited with a failure. If it ran tests, `panics` has a line for each failed one.
-    Exit { command: String, status: ExitStatus, panics: Vec<String> },
+    /// A program exited with a failure.
+    Exit { command: String, status: ExitStatus },
+    /// Cargo printed a message about a build that this program cannot read. No test has run.
+    CargoMessage { line: String },
+    /// Tests have failed. Their names were printed before.
+    Tests { failed: usize },
     /// The system lacks these packages. Nothing was started.
     Missing { packages: String },
     /// A file of the repository could not be read.
@@ -63,7 +62,16 @@ impl fmt::Display for Failure {
             Self::Start { command, source } => {
                 write!(out, "cannot start `{command}`: {source}; check that it is installed and on the PATH")
             }
-            Self::Exit { command, status, .. } => write!(out, "`{command}` failed ({status})"),
+            Self::Exit { command, status } => write!(out, "`{command}` failed ({status})"),
+            Self::CargoMessage { line } => {
+                write!(
+                    out,
+                    "cannot read this message of cargo; `cargo test --workspace` runs the tests too: {line}"
+                )
+            }
+            Self::Tests { failed } => {
+                write!(out, "{failed} tests failed; `cargo xtask test NAME` repeats one")
+            }
             Self::Missing { packages } => {
                 write!(
                     out,
@@ -97,11 +105,6 @@ impl Failure {
         let code = if let Self::Exit { status, .. } = self { status.code() } else { None };
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
     }
-
-    /// Where and why tests have failed.
-    pub(crate) fn panics(&self) -> &[String] {
-        if let Self::Exit { panics, .. } = self { panics } else { &[] }
-    }
 }
 
 /// The folders of the workspace and of its build products.
@@ -109,8 +112,6 @@ pub(crate) struct Workspace {
     /// The folder of the root `Cargo.toml`.
     pub(crate) root: PathBuf,
     pub(crate) target: PathBuf,
-    /// If set, programs run at the lowest priority, and append their output to this file.
-    pub(crate) background_log: Option<PathBuf>,
 }
 
 impl Workspace {
@@ -122,77 +123,31 @@ impl Workspace {
         let root = root.as_deref().and_then(Path::parent).ok_or(Failure::NotByCargo)?;
         let program = std::env::current_exe().map_err(|_| Failure::NotByCargo)?;
         let target = program.ancestors().nth(2).ok_or(Failure::NotByCargo)?;
-        Ok(Self { root: root.to_owned(), target: target.to_owned(), background_log: None })
+        Ok(Self { root: root.to_owned(), target: target.to_owned() })
     }
 
-    /// The same workspace for programs that run beside others, with an empty log for them.
-    #[expect(clippy::disallowed_methods, reason = "the output of a task, below the target directory")]
-    pub(crate) fn in_background(&self, log: &str) -> Result<Self> {
-        let log = self.folder(Path::new("logs"))?.join(log);
-        std::fs::write(&log, "").map_err(|source| Failure::Write { path: log.clone(), source })?;
-        Ok(Self { root: self.root.clone(), target: self.target.clone(), background_log: Some(log) })
-    }
-
-    /// The output of the programs that ran in the background.
-    #[expect(clippy::disallowed_methods, reason = "the output of a task, below the target directory")]
-    pub(crate) fn background_output(&self) -> String {
-        let log = self.background_log.as_ref().and_then(|log| std::fs::read(log).ok());
-        String::from_utf8_lossy(&log.unwrap_or_default()).into_owned()
+    /// The program that runs a task of this workspace. Spaces separate its name and its arguments.
+    pub(crate) fn task(&self, line: &str) -> Program {
+        Program::xtask().arguments(line.split(' ')).variable("CARGO_MANIFEST_DIR", self.root.join("xtask"))
     }
 
     /// Runs `program` in the root of the workspace and passes its output through.
     pub(crate) fn run(&self, program: &Program) -> Result<()> {
-        let status = match &self.background_log {
-            Some(log) => self.run_behind_others(program, log),
-            None => {
-                eprintln!("$ {}", program.command_line());
-                program.command(Some(&self.root)).status()
-            }
-        };
-        let status = status.map_err(|source| program.not_started(source))?;
+        eprintln!("$ {}", program.command_line());
+        let status =
+            program.command(Some(&self.root)).status().map_err(|source| program.not_started(source))?;
         if status.success() { Ok(()) } else { Err(program.failed(status)) }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the output of a task, below the target directory")]
-    fn run_behind_others(&self, program: &Program, log: &Path) -> io::Result<ExitStatus> {
-        let mut log = std::fs::OpenOptions::new().append(true).open(log)?;
-        writeln!(log, "$ {}", program.command_line())?;
-        let mut command = program.at_lowest_priority().command(Some(&self.root));
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()
-    }
-
-    /// Like [`Self::run`], for `cargo test`. The failure has the panics of the failed tests.
-    pub(crate) fn run_tests(&self, program: &Program) -> Result<()> {
-        let ended = match &self.background_log {
-            Some(log) => {
-                self.run_behind_others(program, log).map(|status| (status, self.background_output()))
-            }
-            None => self.run_and_copy(program),
-        };
-        let (status, output) = ended.map_err(|source| program.not_started(source))?;
-        if status.success() {
-            return Ok(());
-        }
-        Err(Failure::Exit { command: program.command_line(), status, panics: panics_in(&output) })
-    }
-
-    /// Prints each line of the program's standard output at once, and also returns all of them.
-    fn run_and_copy(&self, program: &Program) -> io::Result<(ExitStatus, String)> {
+    /// Like [`Self::run`], but returns the program's standard output instead of printing it.
+    pub(crate) fn read(&self, program: &Program) -> Result<String> {
         eprintln!("$ {}", program.command_line());
-        let mut child = program.command(Some(&self.root)).stdout(Stdio::piped()).spawn()?;
-        let (stdout, (sender, copied)) = (child.stdout.take(), sync_channel(1));
-        std::thread::spawn(move || {
-            let mut copy = String::new();
-            let lines = stdout.into_iter().flat_map(|stdout| BufReader::new(stdout).split(b'\n'));
-            for line in lines.map_while(io::Result::ok) {
-                let line = String::from_utf8_lossy(&line);
-                println!("{line}");
-                copy.push_str(&line);
-                copy.push('\n');
-            }
-            sender.send(copy)
-        });
-        Ok((child.wait()?, copied.recv_timeout(OUTPUT_WAIT_MAX).unwrap_or_default()))
+        let ended = program.command(Some(&self.root)).stderr(Stdio::inherit()).output();
+        let ended = ended.map_err(|source| program.not_started(source))?;
+        if !ended.status.success() {
+            return Err(program.failed(ended.status));
+        }
+        Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
     }
 
     /// Like [`Self::run`], but also returns the program's standard error, even if the program
@@ -225,18 +180,6 @@ impl Workspace {
     }
 }
 
-/// For each failed test in the `output` of `cargo test`: the place of its last panic, and the first line of the message.
-fn panics_in(output: &str) -> Vec<String> {
-    let last_panic = |section: &str| {
-        let (test, printed) = section.split_once(" stdout ----\n")?;
-        let (_, panicked) = printed.rsplit_once(&format!("thread '{test}'"))?;
-        let (place, message) = panicked.split_once("panicked at ")?.1.split_once('\n')?;
-        let message: String = message.lines().next()?.chars().take(MESSAGE_CHARS_MAX).collect();
-        Some(format!("{test} panicked at {place} {message}"))
-    };
-    output.split("\n---- ").filter_map(last_panic).collect()
-}
-
 /// A command line and its environment variables.
 pub(crate) struct Program {
     name: OsString,
@@ -249,6 +192,11 @@ impl Program {
         Self { name: name.as_ref().to_owned(), arguments: Vec::new(), variables: Vec::new() }
     }
 
+    /// The running `xtask`. A build may have replaced its file meanwhile.
+    pub(crate) fn xtask() -> Self {
+        Self::new(format!("/proc/{}/exe", std::process::id()))
+    }
+
     pub(crate) fn arguments<I: IntoIterator<Item: AsRef<OsStr>>>(mut self, arguments: I) -> Self {
         self.arguments.extend(arguments.into_iter().map(|argument| argument.as_ref().to_owned()));
         self
@@ -259,12 +207,10 @@ impl Program {
         self
     }
 
-    /// The same program, which only gets the processor time that others leave.
-    fn at_lowest_priority(&self) -> Self {
-        let arguments = [OsStr::new("-n"), OsStr::new("19"), &self.name];
-        let mut program = Self::new("nice").arguments(arguments).arguments(&self.arguments);
-        program.variables.clone_from(&self.variables);
-        program
+    /// This program with `inner` as its last arguments, as `nice` takes a program.
+    pub(crate) fn running(mut self, inner: &Self) -> Self {
+        self.variables.extend(inner.variables.iter().cloned());
+        self.arguments([&inner.name]).arguments(&inner.arguments)
     }
 
     /// Runs the program and returns its standard output.
@@ -278,7 +224,7 @@ impl Program {
         if output.status.success() { Ok(output.stdout) } else { Err(self.failed(output.status)) }
     }
 
-    fn command(&self, folder: Option<&Path>) -> Command {
+    pub(crate) fn command(&self, folder: Option<&Path>) -> Command {
         let mut command = Command::new(&self.name);
         command.args(&self.arguments);
         for (name, _) in std::env::vars_os() {
@@ -309,13 +255,18 @@ impl Program {
         line
     }
 
-    fn not_started(&self, source: io::Error) -> Failure {
+    pub(crate) fn not_started(&self, source: io::Error) -> Failure {
         Failure::Start { command: self.command_line(), source }
     }
 
     fn failed(&self, status: ExitStatus) -> Failure {
-        Failure::Exit { command: self.command_line(), status, panics: Vec::new() }
+        Failure::Exit { command: self.command_line(), status }
     }
+}
+
+/// The processors that this process may use.
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Runs `work` and returns its result and duration.
@@ -334,30 +285,11 @@ mod tests {
     /// lost data from a machine on which the test cannot run.
     #[test]
     fn a_task_exits_with_the_code_of_its_program() {
-        let workspace = Workspace { root: ".".into(), target: "target".into(), background_log: None };
+        let workspace = Workspace { root: ".".into(), target: "target".into() };
         let exit_code = |script: &str| {
             workspace.run(&Program::new("sh").arguments(["-c", script])).unwrap_err().exit_code()
         };
         assert_eq!((exit_code("exit 3"), exit_code("kill -9 $$")), (3, 1));
         assert_eq!(Failure::NothingExecuted.exit_code(), 1);
-    }
-
-    /// Regression: CI showed only the last lines of the gate. They did not say why a test had failed.
-    #[test]
-    fn the_failure_of_tests_has_the_place_and_the_message_of_each() {
-        let long = "é".repeat(MESSAGE_CHARS_MAX);
-        let output = format!(
-            "test a::one ... FAILED\n\nfailures:\n\n---- a::one stdout ----\n\n\
-             thread 'a::one' panicked at src/a.rs:1:5:\ncaught\n\n\
-             thread 'a::one' panicked at src/a.rs:7:9:\nno leader\n--- node 0 ---\n\
-             thread 'apply' panicked at src/b.rs:2:1:\nin a log\n\n---- two stdout ----\n\n\
-             thread 'two' (4711) panicked at src/c.rs:3:1:\n{long} and more\n\nfailures:\n    a::one\n    two\n"
-        );
-        let expected = [
-            "a::one panicked at src/a.rs:7:9: no leader".to_owned(),
-            format!("two panicked at src/c.rs:3:1: {long}"),
-        ];
-        assert_eq!(panics_in(&output), expected);
-        assert!(panics_in("test a::one ... ok\n").is_empty());
     }
 }

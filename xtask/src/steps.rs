@@ -1,15 +1,16 @@
 //! The tasks that call cargo, or build and run one program.
 //!
-//! The gate spends most of its time compiling, so the steps share two builds:
-//! - metadata, for clippy;
-//! - the whole workspace in the profile `test`, for all steps that run something. It contains the
-//!   seeded defects, switched off. `demo` builds without them.
+//! The gate spends most of its time compiling, so all steps that run something share one build: the
+//! whole workspace in the profile `test`. It contains the seeded defects, switched off. `demo` builds
+//! our crates without them, but the tests reuse its dependencies.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::programs::{Failure, Program, Result, Workspace};
+use crate::queue::{self, Test};
 use crate::tidy;
 use crate::tree::Tree;
 
@@ -36,6 +37,14 @@ const DEPENDENTS: [&str; 2] = ["fuzz/Cargo.toml", "testing/system/queues/load/Ca
 
 /// Features of our crates that only tests may enable.
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
+
+/// Selects the programs of the demo, without cloud stores, schemas and jemalloc. The third package has no code.
+const DEMO: [&str; 4] = [
+    "--package=tidelog-frontends",
+    "--package=tidelog-tools",
+    "--package=tidelog-shared-features",
+    "--no-default-features",
+];
 
 /// Selects the test whose scheduler controls the engine's threads. The `interleave` feature is enabled for
 /// nothing else.
@@ -80,19 +89,34 @@ pub(crate) fn lock_files(workspace: &Workspace) -> Result<()> {
     })
 }
 
-/// Checks that a plain `cargo build` enables none of the [`TEST_FEATURES`].
-///
-/// Cargo unifies the features of the packages that a command selects, and the simulator enables `defects`. The default
-/// members leave it out. Packages are built from them, and `cargo install` selects one of them.
+/// Checks the features of two builds:
+/// - A plain `cargo build` enables none of the [`TEST_FEATURES`]. Cargo unifies the features of the packages that a
+///   command selects, and the simulator enables `defects`. The default members leave it out. Packages are built from
+///   them, and `cargo install` selects one of them.
+/// - Each dependency of the demo has the same features in the tests.
 pub(crate) fn features(workspace: &Workspace) -> Result<()> {
-    let tree = cargo(["tree", "--locked", "--edges=normal,build", "--prefix=none", "--format={p} {f}"]);
-    let output = tree.output(Some(&workspace.root))?;
-    let output = String::from_utf8_lossy(&output);
-    let findings: BTreeSet<&str> = output.lines().filter(|line| has_test_feature(line)).collect();
-    for line in &findings {
-        println!("a server would have a feature for tests: {line}");
+    let server = packages(workspace, "normal,build", &[])?;
+    let demo = packages(workspace, "normal,build", &DEMO)?;
+    let tests = packages(workspace, "normal,build,dev", &["--workspace"])?;
+    let for_tests = server.iter().filter(|line| has_test_feature(line));
+    let compiled_twice = demo.difference(&tests).filter(|line| !line.starts_with("tidelog-"));
+    let findings: Vec<String> = for_tests
+        .map(|line| format!("a server would have a feature for tests: {line}"))
+        .chain(compiled_twice.map(|line| {
+            format!("the tests need other features than the demo; add them in xtask/features: {line}")
+        }))
+        .collect();
+    for finding in &findings {
+        println!("{finding}");
     }
     if findings.is_empty() { Ok(()) } else { Err(Failure::Findings { count: findings.len() }) }
+}
+
+/// Each package of a build, with its features.
+fn packages(workspace: &Workspace, edges: &str, selection: &[&str]) -> Result<BTreeSet<String>> {
+    let tree = cargo(["tree", "--locked", "--prefix=none", "--format={p} {f}", "--edges", edges]);
+    let lines = workspace.read(&tree.arguments(selection))?;
+    Ok(lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
 }
 
 /// `line` has a package, and then its features.
@@ -104,23 +128,20 @@ pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {
     strict_clippy(workspace, &["--workspace", "--all-targets"])
 }
 
-/// Lints the code that [`clippy`] does not see: that of a server without seeded defects, of traces, and of the interleavings.
+/// Lints the code that [`clippy`] does not see: that of a server without seeded defects, of the demo, of traces,
+/// of the benchmarks with features, and of the interleavings.
 pub(crate) fn clippy_variants(workspace: &Workspace) -> Result<()> {
     strict_clippy(workspace, &[])?;
+    strict_clippy(workspace, &DEMO)?;
+    strict_clippy(workspace, &["--package=tidelog-benches", "--all-targets", "--all-features"])?;
     strict_clippy(workspace, &["--features", "tidelog-frontends/otlp"])?;
     strict_clippy(workspace, &[["--workspace"].as_slice(), &INTERLEAVED].concat())
 }
 
-/// Clippy has a folder of its own, so it never holds the lock of the build that runs beside it.
+/// Clippy shares the procedural macros and the results of build scripts with the build of the tests.
 fn strict_clippy(workspace: &Workspace, selection: &[&str]) -> Result<()> {
     ensure_component(workspace, "clippy", "clippy")?;
-    workspace.run(
-        &cargo(["clippy", "--locked"])
-            .arguments(selection)
-            .arguments(["--", "-D", "warnings"])
-            .variable("CARGO_TARGET_DIR", workspace.target.join("clippy"))
-            .variable("CARGO_PROFILE_DEV_DEBUG", "0"),
-    )
+    workspace.run(&cargo(["clippy", "--locked"]).arguments(selection).arguments(["--", "-D", "warnings"]))
 }
 
 pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
@@ -143,17 +164,50 @@ pub(crate) fn book(workspace: &Workspace) -> Result<()> {
     workspace.run(&build.arguments([workspace.target.join("book"), copy]))
 }
 
-/// Builds the programs, because some tests start them. Then runs the tests. `seed` determines the cases of the property
-/// tests, and `cargo test` gets the `arguments`.
-pub(crate) fn test(workspace: &Workspace, seed: u64, arguments: &[OsString]) -> Result<()> {
-    build(workspace)?;
-    let tests = tested(workspace, ["test", "--no-fail-fast"]).variable("PROPTEST_RNG_SEED", seed.to_string());
-    // The tests of clusters mostly wait for elections and disks, so twice as many run at a time.
-    workspace.run_tests(&tests.variable("RUST_TEST_THREADS", (2 * cores()).to_string()).arguments(arguments))
+/// How many seeds, cases and crash states each test tries.
+#[derive(Clone, Copy)]
+pub(crate) enum TestSize {
+    Small,
+    Full,
 }
 
-pub(crate) fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
+impl TestSize {
+    /// The value of `TIDELOG_TEST_SIZE`.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Small => "small",
+            Self::Full => "full",
+        }
+    }
+
+    /// A test that takes longer hangs, also on a busy machine.
+    const fn time_limit(self) -> Duration {
+        match self {
+            Self::Small => Duration::from_mins(20),
+            Self::Full => Duration::from_mins(120),
+        }
+    }
+}
+
+/// Builds the programs, because some tests start them. Then runs the tests with one of `texts` in their name, or all if
+/// there is no text. `seed` determines the cases of the property tests.
+pub(crate) fn test(workspace: &Workspace, seed: u64, size: TestSize, texts: &[String]) -> Result<()> {
+    let messages = workspace.read(&whole_build().arguments(["--message-format=json-render-diagnostics"]))?;
+    let mut tests = vec![Test {
+        name: "documentation".to_owned(),
+        program: tested(["test", "--doc", "--no-fail-fast"]),
+        folder: workspace.root.clone(),
+        proof: "test result: ok.",
+    }];
+    for program in queue::test_programs(&messages)? {
+        tests.extend(program.tests()?);
+    }
+    tests.retain(|test| texts.is_empty() || texts.iter().any(|text| test.name.contains(text)));
+    let configured = |test: Test| {
+        let program = test.program.variable("PROPTEST_RNG_SEED", seed.to_string());
+        Test { program: program.variable("TIDELOG_TEST_SIZE", size.name()), ..test }
+    };
+    queue::run(&tests.into_iter().map(configured).collect::<Vec<_>>(), size.time_limit())
 }
 
 /// Runs the engine's threads in many different orders.
@@ -167,7 +221,11 @@ pub(crate) fn interleavings(workspace: &Workspace, arguments: &[OsString]) -> Re
 /// Builds all programs, and the tests too: without them, the dependencies would have other features
 /// and compile again.
 pub(crate) fn build(workspace: &Workspace) -> Result<()> {
-    workspace.run(&tested(workspace, ["build", "--bins", "--tests"]))
+    workspace.run(&whole_build())
+}
+
+fn whole_build() -> Program {
+    tested(["build", "--bins", "--tests"])
 }
 
 /// Builds `tidelog` and `tidelogd` with an optimizing `profile`, and returns their folder.
@@ -256,9 +314,9 @@ pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> 
             "The first build compiles about 300 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
         );
     }
-    let packages = ["--package", "tidelog-frontends", "--package", "tidelog-tools", "--bins"];
     // The demo is usually a first build, and the data for incremental builds would make it longer.
-    workspace.run(&cargo(["build", "--locked"]).arguments(packages).variable("CARGO_INCREMENTAL", "0"))?;
+    workspace
+        .run(&cargo(["build", "--locked", "--bins"]).arguments(DEMO).variable("CARGO_INCREMENTAL", "0"))?;
     workspace
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
 }
@@ -269,10 +327,8 @@ pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Program {
 
 /// A cargo command for the build that the gate runs. Any other selection of packages would enable other
 /// features of the dependencies, and compile them again.
-fn tested<const N: usize>(workspace: &Workspace, arguments: [&str; N]) -> Program {
-    cargo(arguments)
-        .arguments(["--workspace", "--locked", "--profile=test"])
-        .variable("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/rustc-for-tests.sh"))
+fn tested<const N: usize>(arguments: [&str; N]) -> Program {
+    cargo(arguments).arguments(["--workspace", "--locked", "--profile=test"])
 }
 
 /// Installs a component of the Rust toolchain if it is missing.

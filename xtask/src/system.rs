@@ -9,9 +9,10 @@
 //! Not here: the options, and all other programs that a test installs (`conftest.py`, `harness/install.py`).
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use crate::programs::{Program, Result, Workspace};
+use crate::programs::{Failure, Program, Result, Workspace};
 use crate::steps;
 
 const PROJECT: &str = "testing/system/pyproject.toml";
@@ -145,7 +146,9 @@ pub(crate) fn ruff(workspace: &Workspace) -> Result<()> {
 
 /// Returns the Python of the virtual environment, which then has the packages that `task` needs.
 fn python(workspace: &Workspace, task: &str) -> Result<PathBuf> {
-    let environment = workspace.folder(Path::new("system"))?.join("python");
+    let folder = workspace.folder(Path::new("system"))?;
+    let _installing = lock(&folder.join("python.lock"))?;
+    let environment = folder.join("python");
     let python = environment.join("bin/python");
     let pip = || {
         let pip = Program::new(&python).arguments(["-m", "pip", "--disable-pip-version-check", "install"]);
@@ -157,6 +160,13 @@ fn python(workspace: &Workspace, task: &str) -> Result<PathBuf> {
         workspace.run(&pip())?;
     }
     Ok(python)
+}
+
+/// Waits until no other task holds the file `path`. Steps of the gate run side by side, and pip has no lock.
+#[expect(clippy::disallowed_methods, reason = "a lock file below the target directory")]
+fn lock(path: &Path) -> Result<File> {
+    let locked = File::create(path).and_then(|file| file.lock().map(|()| file));
+    locked.map_err(|source| Failure::Write { path: path.to_owned(), source })
 }
 
 /// The packages of a dependency group. The pip of Debian 12 cannot read these groups itself.
