@@ -16,7 +16,7 @@
 //! | storing, listing and removing segments, checkpoints and backups | [`Archive`] |
 //! | copying a segment back to a disk | [`download()`], [`salvage`] |
 //! | reading old records without a copy | [`ArchiveReader`] |
-//! | S3, Azure, Google Cloud and directories | `remote::open`, with the Cargo feature `remote` |
+//! | S3, Azure, Google Cloud and directories | [`remote::open`]; clouds need the Cargo feature `cloud` |
 //! | tests and simulations | [`MemoryObjects`] |
 //!
 //! `docs/formats/archive.md` describes the names and the manifest.
@@ -37,7 +37,6 @@ mod manifest;
 mod names;
 mod objects;
 mod reading;
-#[cfg(feature = "remote")]
 pub mod remote;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

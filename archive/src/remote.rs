@@ -15,8 +15,10 @@
 //! Not here: verification. The archive reads back what it stores.
 
 mod address;
+#[cfg(feature = "cloud")]
 mod cloud;
 mod directory;
+#[cfg(feature = "cloud")]
 mod failure;
 
 use std::path::{Path, PathBuf};
@@ -29,6 +31,7 @@ use tidelog_wire::lengths::wide;
 
 use crate::objects::{ObjectError, Objects};
 use address::{Address, Location};
+#[cfg(feature = "cloud")]
 use cloud::Cloud;
 use directory::Directory;
 
@@ -36,15 +39,24 @@ use directory::Directory;
 /// [`Archive::check`](crate::Archive::check). Its operations need a tokio runtime.
 ///
 /// # Errors
-/// [`ObjectError::Url`]: the URL or a setting in the environment is invalid.
+/// [`ObjectError::Url`]: the URL or a setting in the environment is invalid, or this build lacks the
+/// feature `cloud`.
 pub fn open(url: &str) -> Result<Arc<dyn Objects>, ObjectError> {
-    let Address { place, folder } = Address::parse(url)?;
-    Ok(match place {
-        Location::Directory(path) => in_directory(Arc::new(OsStorage), path),
-        Location::S3 { bucket } => Arc::new(Cloud::s3(&[], &bucket, folder)?),
-        Location::Azure { container } => Arc::new(Cloud::azure(&[], &container, folder)?),
-        Location::Google { bucket } => Arc::new(Cloud::google(&[], &bucket, folder)?),
-    })
+    let address = Address::parse(url)?;
+    match address.place {
+        Location::Directory(path) => Ok(in_directory(Arc::new(OsStorage), path)),
+        #[cfg(feature = "cloud")]
+        Location::S3 { bucket } => Ok(Arc::new(Cloud::s3(&[], &bucket, address.folder)?)),
+        #[cfg(feature = "cloud")]
+        Location::Azure { container } => Ok(Arc::new(Cloud::azure(&[], &container, address.folder)?)),
+        #[cfg(feature = "cloud")]
+        Location::Google { bucket } => Ok(Arc::new(Cloud::google(&[], &bucket, address.folder)?)),
+        #[cfg(not(feature = "cloud"))]
+        Location::S3 { .. } | Location::Azure { .. } | Location::Google { .. } => {
+            let problem = "this program has no cloud stores, as that of the demo; `cargo build` makes one that has them";
+            Err(ObjectError::Url { url: url.to_owned(), problem: problem.to_owned() })
+        }
+    }
 }
 
 /// As [`open`], for the node with this data directory. If the node has used an archive in a directory, operations fail

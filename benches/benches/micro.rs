@@ -1,4 +1,4 @@
-//! `cargo bench -p tidelog-benches -- micro`: single operations of an embedded log, measured by
+//! `cargo bench -p tidelog-benches --features micro -- micro`: single operations of an embedded log, measured by
 //! criterion.
 //!
 //! criterion compares each run with the one before and keeps its figures below `target/criterion`.

@@ -18,6 +18,7 @@ mod ports;
 mod profile;
 mod renewal;
 mod run;
+#[cfg(feature = "schemas")]
 mod schemas;
 mod signals;
 pub(crate) mod sources;

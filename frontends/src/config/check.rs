@@ -151,6 +151,14 @@ impl Configuration {
 
     fn check_schemas(&self) -> Result<(), ConfigError> {
         let (settings, user, password) = (&self.settings, "schemas.user", "schemas.password_file");
+        if settings.schemas_registry.is_some() && !cfg!(feature = "schemas") {
+            let because = "this program was built without the feature `schemas`, as that of the demo";
+            return self.reject(
+                "schemas.registry",
+                because,
+                "an empty value, or a program from `cargo build`",
+            );
+        }
         let is_plain = settings.schemas_registry.as_ref().is_some_and(|url| !url.starts_with("https:"));
         if is_plain && settings.schemas_ca.is_some() {
             return self.reject(

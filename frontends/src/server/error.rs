@@ -38,6 +38,7 @@ pub(crate) enum ServerError {
          `tls.cert`"
     )]
     WrongCertificate { path: PathBuf, found: String, expected: NodeId },
+    #[cfg(feature = "schemas")]
     #[error(
         "E2292 no authority can verify the schema registry: {reason}; set `schemas.ca` to the certificate of its authority"
     )]

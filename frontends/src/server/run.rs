@@ -292,6 +292,7 @@ async fn start(
     let Claimed { endpoints, native, kafka, http } = claimed?;
     let metrics = Arc::new(NodeMetrics::default());
     let broker = new_broker(settings, capacity, Arc::clone(&metrics));
+    #[cfg(feature = "schemas")]
     super::schemas::attach(&broker, settings)?;
     let oidc = super::oidc::attach(&broker, settings)?;
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());

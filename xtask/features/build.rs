@@ -1,0 +1,3 @@
+//! Cargo considers build dependencies only if a package has a build script.
+
+fn main() {}
