@@ -15,6 +15,8 @@ mod deployments;
 #[cfg(test)]
 mod embedded;
 #[cfg(test)]
+mod faults;
+#[cfg(test)]
 mod generations;
 #[cfg(test)]
 mod golden_files;

@@ -4,11 +4,10 @@
 //! The queue's source file is compiled here with the locks of a scheduler. At each lock the
 //! scheduler decides which thread runs. A failing order is printed and can be repeated.
 
-#![cfg(test)]
 #![expect(dead_code, reason = "the file belongs to the runtime; not everything is used here")]
 
-#[path = "../src/runtime/threads/combining_queue.rs"]
-mod combining_queue;
+#[path = "../../src/runtime/threads/combining_queue.rs"]
+mod queue;
 mod locks {
     pub(super) use shuttle::sync::{Condvar, Mutex, MutexGuard};
     pub(super) use std::sync::{PoisonError, TryLockError};
@@ -16,13 +15,17 @@ mod locks {
 
 use std::time::Duration;
 
-use combining_queue::{CombiningQueue, NotTaken, Worked, Worker};
+use queue::{CombiningQueue, NotTaken, Worked, Worker};
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::sync::{Arc, Mutex};
 use shuttle::thread;
+use tidelog_testkit::sized;
 
 /// Thread orders per race.
-const ORDERS: usize = 3_000;
+fn orders() -> usize {
+    sized(300, 3_000)
+}
+
 /// Number of preemption points per order.
 const DEPTH: usize = 3;
 
@@ -86,8 +89,8 @@ fn items_added_while_another_thread_finishes_are_processed() {
         }
         complete(&done, 3, 2);
     };
-    shuttle::check_pct(race, ORDERS, DEPTH);
-    shuttle::check_random(race, ORDERS);
+    shuttle::check_pct(race, orders(), DEPTH);
+    shuttle::check_random(race, orders());
 }
 
 /// A producer that has finished its rounds leaves the rest to the queue's thread. No producer waits
@@ -129,8 +132,8 @@ fn items_left_by_a_producer_are_processed_by_the_queue_thread() {
         thread.join().unwrap();
         complete(&done, 2, 2);
     };
-    shuttle::check_pct(race, ORDERS, DEPTH);
-    shuttle::check_random(race, ORDERS);
+    shuttle::check_pct(race, orders(), DEPTH);
+    shuttle::check_random(race, orders());
 }
 
 /// A full queue refuses `offer` but accepts `put`. A closed queue refuses both, and still processes
@@ -160,5 +163,5 @@ fn offers_stop_at_the_limits_and_at_the_end() {
         assert!(queue.leave().is_some());
         assert_eq!(queue.work(1, drop), Worked::Left, "no worker is set");
     };
-    shuttle::check_random(race, ORDERS);
+    shuttle::check_random(race, orders());
 }

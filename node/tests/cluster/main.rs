@@ -1,6 +1,8 @@
 //! Complete nodes in one process, with real disks, QUIC on the loopback interface, and real time.
 //! No test sleeps: each wait ends with a condition, and its deadline is reached only after a
 //! failure.
+//!
+//! Only `combining_queue` starts no node.
 
 #[cfg(test)]
 mod alone;
@@ -10,6 +12,8 @@ mod amnesia;
 mod archive;
 #[cfg(test)]
 mod certificates;
+#[cfg(test)]
+mod combining_queue;
 #[cfg(test)]
 mod damaged_together;
 #[cfg(test)]

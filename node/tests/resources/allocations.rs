@@ -1,5 +1,4 @@
-//! Number of allocations per proposal. A separate program, because it counts the allocations of the
-//! whole process.
+//! Number of allocations per proposal.
 //!
 //! Counted is a batch of 1 KiB from [`NodeHandle::submit`] to its outcome: first on a single node,
 //! then on three nodes whose followers have applied it too. Half of the difference is the cost of
@@ -7,21 +6,17 @@
 //!
 //! [`NodeHandle::submit`]: tidelog_node::runtime::NodeHandle::submit
 
-#![cfg(test)]
-
-#[path = "../cluster/nodes.rs"]
-#[expect(dead_code, reason = "shared with the other tests; not everything is used here")]
-mod nodes;
-
 use std::alloc::System;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nodes::{Cluster, batch};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+
+use crate::PROCESS;
+use crate::nodes::{Cluster, batch};
 
 #[global_allocator]
 static MEMORY: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -77,6 +72,7 @@ async fn counted_once(cluster: &Cluster, count: usize, log: LogId, batch: &Bytes
 /// No step allocates memory per byte, per waiting proposal or per replica of the node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_proposal_takes_a_bounded_number_of_allocations() {
+    let _process = PROCESS.lock().await;
     let alone = counted(1).await;
     let follower = counted(3).await.saturating_sub(alone) / 2;
     println!("allocations of one proposal: {alone} on its leader, {follower} for each follower");

@@ -1,19 +1,14 @@
-//! Overload: many times more load than three nodes can handle. A separate program, because it
-//! measures its own memory.
-
-#![cfg(test)]
-
-#[path = "../cluster/nodes.rs"]
-#[expect(dead_code, reason = "shared with the other tests; not everything is used here")]
-mod nodes;
+//! Overload: many times more load than three nodes can handle.
 
 use bytes::Bytes;
-use nodes::{Cluster, TIMEOUT, batch};
 use tidelog_consensus::core::ProposeError;
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::TimestampMs;
 use tokio::task::JoinSet;
+
+use crate::PROCESS;
+use crate::nodes::{Cluster, TIMEOUT, batch};
 
 /// Approximate size of each batch in bytes.
 const BATCH_BYTES: usize = 16 << 10;
@@ -64,6 +59,7 @@ impl Answers {
 /// memory grows with the offered load. Afterwards the node works as before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn excess_load_is_refused_with_a_retry_hint_and_memory_stays_constant() {
+    let _process = PROCESS.lock().await;
     let cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     let group = cluster.group_of(log);

@@ -15,10 +15,10 @@ use tidelog_engine::storage::sim_disk::{Crash, Lasting, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position, create_dir_durably};
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset, RaftIndex, Term, TimestampMs};
 
-use crate::enumeration::Ran;
-use crate::outcome::Outcome;
-use crate::promise::{Harm, Now, Promise};
-use crate::world::{CONFIG, NEIGHBOUR, VICTIM, batch, data, new_identity, try_engine};
+use super::enumeration::Ran;
+use super::outcome::Outcome;
+use super::promise::{Harm, Now, Promise};
+use super::world::{CONFIG, NEIGHBOUR, VICTIM, batch, data, new_identity, try_engine};
 
 #[derive(Clone, Copy)]
 enum Entry {

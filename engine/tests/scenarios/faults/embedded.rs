@@ -10,10 +10,10 @@ use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk, Written};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 
-use crate::enumeration::Ran;
-use crate::outcome::{Outcome, Outcomes};
-use crate::promise::{Harm, Now, Promise};
-use crate::world::{CONFIG, NEIGHBOUR, NOW, VICTIM, batch, data, log_dir, new_identity, try_embedded};
+use super::enumeration::Ran;
+use super::outcome::{Outcome, Outcomes};
+use super::promise::{Harm, Now, Promise};
+use super::world::{CONFIG, NEIGHBOUR, NOW, VICTIM, batch, data, log_dir, new_identity, try_embedded};
 
 /// Two generations of one channel. The first is removed.
 const FIRST_GENERATION: LogId = LogId { generation: Generation(8), partition: Partition(3) };

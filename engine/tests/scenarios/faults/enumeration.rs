@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tidelog_engine::storage::sim_disk::{Call, Lasting, SimDisk};
+use tidelog_testkit::sized;
 
-use crate::outcome::{Outcomes, Table, rendered};
-use crate::promise::Harm;
-use crate::sites::{Kind, Role, Site, Target, targets};
-use crate::{consensus, embedded};
+use super::outcome::{Outcomes, Table, missing_from, rendered};
+use super::promise::Harm;
+use super::sites::{Kind, Role, Site, Target, targets};
+use super::{consensus, embedded};
 
 /// Result of one run of a workload.
 #[derive(Debug, Default)]
@@ -51,9 +52,9 @@ fn strike(
     }
 }
 
-/// Injects every fault into every call. The calls of one site may have different results, so the table
-/// shows those of the first, the second and the last call.
-fn enumerate(workload: Workload, targets: &[Target]) -> (Table, Vec<String>, usize) {
+/// Makes one in `one_in` of the runs that inject a fault into a call. The calls of one site may have different results, so the
+/// table shows those of the first, the second and the last call.
+fn enumerate(workload: Workload, targets: &[Target], one_in: usize) -> (Table, Vec<String>, usize) {
     let (mut table, mut violations, mut runs) = (Table::new(), Vec::new(), 0);
     let mut by_site: BTreeMap<&Site, Vec<&Target>> = BTreeMap::new();
     for target in targets {
@@ -70,6 +71,9 @@ fn enumerate(workload: Workload, targets: &[Target]) -> (Table, Vec<String>, usi
                     continue;
                 }
                 runs += 1;
+                if runs % one_in != 0 {
+                    continue;
+                }
                 let place = format!(
                     "{kind} {lasting:?} at {:?} #{} {}",
                     target.site,
@@ -87,7 +91,7 @@ fn enumerate(workload: Workload, targets: &[Target]) -> (Table, Vec<String>, usi
             }
         }
     }
-    (table, violations, runs)
+    (table, violations, runs / one_in)
 }
 
 /// Runs the workload without a fault and records its calls.
@@ -101,34 +105,36 @@ fn recorded(workload: Workload) -> Vec<Target> {
 
 /// The table of a workload in the document, between its markers.
 fn documented(name: &str) -> &'static str {
-    let all = include_str!("../../../docs/testing/faults.md");
+    let all = include_str!("../../../../docs/testing/faults.md");
     let from = all.split_once(&format!("<!-- table: {name} -->")).map_or("", |(_, from)| from);
     from.split_once("<!-- end of table -->").map_or("", |(table, _)| table).trim()
 }
 
-/// Injects faults into every call. The document must show the results.
+/// Injects faults into the calls of a workload. The document must show the results.
 fn holds_at_every_call(name: &str, workload: Workload) {
-    let (table, violations, runs) = enumerate(workload, &recorded(workload));
+    // A prime number, so that the sample has each fault of an operation.
+    let one_in = sized(17, 1);
+    let (table, violations, runs) = enumerate(workload, &recorded(workload), one_in);
     println!("{name}: {runs} runs, {} sites and faults", table.len());
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     let shown = rendered(&table);
     assert!(
-        documented(name) == shown,
+        one_in > 1 || documented(name) == shown,
         "docs/testing/faults.md differs from the results; put this between its markers:\n\n{shown}"
+    );
+    let missing = missing_from(documented(name), &table);
+    assert!(
+        missing.is_empty(),
+        "docs/testing/faults.md lacks {missing:?}; the full size prints the new table"
     );
 }
 
-/// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
-mod exhaustive {
-    use super::*;
+#[test]
+fn no_fault_at_any_call_breaks_a_promise_of_an_embedded_log() {
+    holds_at_every_call("embedded", embedded::run);
+}
 
-    #[test]
-    fn no_fault_at_any_call_breaks_a_promise_of_an_embedded_log() {
-        holds_at_every_call("embedded", embedded::run);
-    }
-
-    #[test]
-    fn no_fault_at_any_call_breaks_a_promise_under_consensus() {
-        holds_at_every_call("consensus", consensus::run);
-    }
+#[test]
+fn no_fault_at_any_call_breaks_a_promise_under_consensus() {
+    holds_at_every_call("consensus", consensus::run);
 }

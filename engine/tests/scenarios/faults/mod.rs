@@ -5,19 +5,11 @@
 //! fault itself did not destroy, and the log takes appends again. `docs/testing/faults.md` lists the
 //! results.
 
-#[cfg(test)]
 mod consensus;
-#[cfg(test)]
 mod embedded;
-#[cfg(test)]
 mod enumeration;
-#[cfg(test)]
 mod outcome;
-#[cfg(test)]
 mod promise;
-#[cfg(test)]
 mod sites;
-#[cfg(test)]
 mod stories;
-#[cfg(test)]
 mod world;

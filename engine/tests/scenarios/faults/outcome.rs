@@ -5,7 +5,7 @@ use std::fmt;
 
 use tidelog_engine::storage::sim_disk::Operation;
 
-use crate::sites::{Kind, Role, Site};
+use super::sites::{Kind, Role, Site};
 
 /// The result for a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +65,24 @@ pub(crate) fn rendered(table: &Table) -> String {
         lines.push(format!("| {role} | {} | {} | {outcome} |", called(operation), kinds.join(", ")));
     }
     lines.join("\n")
+}
+
+/// The results in `table` that no row of the rendered table `document` has.
+pub(crate) fn missing_from(document: &str, table: &Table) -> Vec<String> {
+    let mut missing = Vec::new();
+    for ((site, kind), outcomes) in table {
+        let start = format!("| {} | {} | ", site.role, called(site.operation));
+        let mut rows = document.lines().filter_map(|row| row.strip_prefix(&start)?.split_once(" | "));
+        let row = rows.find(|(kinds, _)| has_fault(kinds, *kind));
+        if !row.is_some_and(|(_, results)| outcomes.iter().all(|one| results.contains(&one.to_string()))) {
+            missing.push(format!("{start}{kind} | {} |", shown(outcomes)));
+        }
+    }
+    missing
+}
+
+fn has_fault(kinds: &str, kind: Kind) -> bool {
+    kinds.split(", ").any(|named| named == kind.to_string())
 }
 
 const fn called(operation: Operation) -> &'static str {

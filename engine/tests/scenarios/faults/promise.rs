@@ -14,8 +14,8 @@ use tidelog_engine::storage::{Position, read_whole};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{LogId, Offset};
 
-use crate::outcome::{Outcome, Outcomes};
-use crate::world::{CLUSTER, batch, log_dir};
+use super::outcome::{Outcome, Outcomes};
+use super::world::{CLUSTER, batch, log_dir};
 
 /// Whether the fault destroys durable data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::{Call, Failure, Fault, Lasting, Operation, Written};
 
-use crate::promise::Harm;
-use crate::world::{NEIGHBOUR, VICTIM, data, log_dir, segment_path};
+use super::promise::Harm;
+use super::world::{NEIGHBOUR, VICTIM, data, log_dir, segment_path};
 
 /// Type of a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

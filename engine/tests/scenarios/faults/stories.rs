@@ -11,7 +11,7 @@ use tidelog_wire::ids::{
     Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, RaftIndex, Term, TimestampMs,
 };
 
-use crate::world::{
+use super::world::{
     CONFIG, NOW, RESERVE_BYTES, VICTIM, batch, data, formatted, log_dir, new_identity, segment_path,
     try_embedded, try_engine,
 };

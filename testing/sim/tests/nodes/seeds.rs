@@ -5,10 +5,11 @@ use tidelog_sim::coverage::Seen;
 use tidelog_sim::defects::{Catcher, catcher};
 use tidelog_sim::run::{SeedReport, play, play_all};
 use tidelog_sim::settings::{Focus, Settings};
+use tidelog_testkit::sized;
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for seed in [3, 6, 10] {
+    for &seed in sized(&[6][..], &[3, 6, 10]) {
         let (first, second) = (play(seed, None, true), play(seed, None, true));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
         assert_eq!(first.lines, second.lines, "seed {seed}");
@@ -18,11 +19,16 @@ fn the_same_seed_gives_the_same_trace() {
 
 #[test]
 fn runs_are_not_empty_and_their_summary_counts_what_has_happened() {
-    let summary = play_all(&(1..=16), None, None, 2);
-    assert_eq!((summary.played, summary.violations.first_key_value()), (16, None));
-    assert_eq!(summary.encrypted, 8);
+    // The gate's step `simulation` begins behind the small size.
+    let seeds = sized(4, 16);
+    let summary = play_all(&(1..=seeds), None, None, 2);
+    assert_eq!((summary.played, summary.violations.first_key_value()), (seeds, None));
+    assert_eq!(summary.encrypted, seeds / 2);
     let (acknowledged, crashes) = (summary.coverage.of(Seen::Acknowledged), summary.crashes);
-    assert!(acknowledged > 500 && crashes > 20, "{acknowledged} acknowledged, {crashes} crashes");
+    assert!(
+        acknowledged > sized(125, 500) && crashes > sized(5, 20),
+        "{acknowledged} acknowledged, {crashes} crashes"
+    );
     assert!(!summary.pairs.never().contains(&("cursors", "network.message_lost")));
 }
 
@@ -62,6 +68,11 @@ fn transactions_of_a_run_with_faults_are_atomic() {
 #[test]
 fn groups_of_a_run_with_damaged_entries_heal() {
     play_until(Focus::DamagedEntries, &[Seen::UncoveredEntriesDamaged, Seen::EntriesRepaired]);
+}
+
+#[test]
+fn runs_on_slow_machines_go_on_without_a_zone() {
+    play_until(Focus::SlowMachines, &[Seen::SlowDisksSurvived, Seen::SlowProcessorsSurvived]);
 }
 
 #[test]
