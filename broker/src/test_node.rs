@@ -21,6 +21,7 @@ use tidelog_node::runtime::{
     Addresses, Fatal, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
 };
 use tidelog_state::machine::Catalogue;
+use tidelog_testkit::eventually_async;
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{
@@ -155,12 +156,19 @@ pub fn acl(principal: &str, operations: &str, resource: &str) -> Acl {
 
 /// Changes users or rules. A new cluster adopts the apply version that it needs within moments.
 pub async fn change_access(broker: &Broker, request: AccessRequest) {
-    loop {
-        match broker.access().answer(request.clone()).await {
-            Err(BrokerError::NotReady { .. }) => tokio::task::yield_now().await,
-            other => return assert_eq!(other, Ok(Answer::Done)),
-        }
-    }
+    assert_eq!(once_ready(async || broker.access().answer(request.clone()).await).await, Ok(Answer::Done));
+}
+
+/// Repeats a request while the node is not ready for it, and returns its result.
+///
+/// # Errors
+/// Any other error of the request.
+pub async fn once_ready<T>(request: impl AsyncFn() -> Result<T, BrokerError>) -> Result<T, BrokerError> {
+    eventually_async("the node is ready for the request", async || match Box::pin(request()).await {
+        Err(error @ BrokerError::NotReady { .. }) => Err(error),
+        result => Ok(result),
+    })
+    .await
 }
 
 /// Replaces the quota of a user, and waits until the node enforces it.
@@ -192,6 +200,8 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
     let credentials = Credentials::parse(&file(authority.cert_pem()), &file(&own.cert), &file(&own.key));
     let mut tuning = NodeTuning::default();
     tuning.raft_log.prefill_bytes = 0;
+    tuning.reserve_bytes = 1 << 20;
+    tuning.reserve_bytes = 1 << 20;
     // Elections of a single node take a fifth of the usual time.
     tuning.tick = Duration::from_millis(5);
     NodeConfig {
@@ -274,12 +284,7 @@ fn builder_with(values: &[&str]) -> BatchBuilder {
 
 /// Begins a new run of the producer of `id`, and opens a transaction with one record in partition 0 of `channel`.
 pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, value: &str) -> ProducerEpoch {
-    let producer = loop {
-        match broker.transactions().init(id, 600_000, None).await {
-            Err(BrokerError::NotReady { .. }) => tokio::task::yield_now().await,
-            other => break other.unwrap(),
-        }
-    };
+    let producer = once_ready(async || broker.transactions().init(id, 600_000, None).await).await.unwrap();
     let (channel, records) = (crate::ChannelRef::Name(channel), transactional_batch_of(producer, value));
     let batch = crate::PartitionBatch { channel, partition: 0, records, refusal: None };
     let pipeline = broker.records().pipeline();

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tidelog_messages::kafka::{ApiKey, decode_request};
+use tidelog_testkit::sized;
 use tidelog_wire::limits::KAFKA_ELEMENTS_BYTES_MAX;
 
 #[global_allocator]
@@ -16,7 +17,7 @@ fn body() -> impl Strategy<Value = Vec<u8>> {
 
 // One test only, because the allocator counts for the whole process.
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(sized(12, 64)))]
     #[test]
     fn a_request_costs_a_limited_amount_of_memory(body in body()) {
         for api in ApiKey::ALL {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, MemoryObjects};
+use tidelog_testkit::sized;
 
 use crate::store::TestStore;
 use crate::world::{ARCHIVE, LARGE, LOG, Load, Node, SMALL, downloaded, now};
@@ -51,8 +52,8 @@ fn two_leaders_upload_the_same_segment_at_once() {
             }
         }
     };
-    race(SMALL, 500);
-    race(LARGE, 10);
+    race(SMALL, sized(50, 500));
+    race(LARGE, sized(2, 10));
 }
 
 /// Retention removes a segment while an old leader still uploads it. Afterwards the segment is either
@@ -63,7 +64,8 @@ fn a_removal_during_an_upload_leaves_no_incomplete_segment() {
     let file = node.sealed()[0];
     let segment = ArchivedSegment::from(&file);
     let (mut complete, mut gone) = (0, 0);
-    for seed in 0..3_000 {
+    let seeds = sized(300, 3_000);
+    for seed in 0..seeds {
         let objects = MemoryObjects::new();
         let plain = Archive::new(Arc::new(objects.clone()), ARCHIVE);
         if seed % 2 == 0 {
@@ -88,5 +90,5 @@ fn a_removal_during_an_upload_leaves_no_incomplete_segment() {
             }
         }
     }
-    assert!(complete > 100 && gone > 100, "{complete} complete, {gone} gone");
+    assert!(complete > seeds / 30 && gone > seeds / 30, "{complete} complete, {gone} gone");
 }

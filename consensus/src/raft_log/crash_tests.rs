@@ -6,6 +6,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use raft::eraftpb::Entry;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::tests::new_disk;
@@ -47,7 +48,7 @@ fn append_until_stopped(log: &SimLog, synced: &[bool], first: u64) -> u64 {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(sized(60, 300)))]
 
     /// A power cut at any point, with any outcome for unsynced data. All synced entries must
     /// survive without gaps. Everything that the log has after opening must survive a second power

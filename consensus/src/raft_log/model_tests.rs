@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, HardState};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 use super::tests::{entry, hard_state, new_disk, open_engine, open_sim};
@@ -186,7 +187,7 @@ fn run(steps: &[Step], open: &dyn Fn() -> Box<dyn RaftLog>) {
 
 proptest! {
     // Each case waits for a real disk many times.
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig::with_cases(sized(6, 40)))]
 
     #[test]
     fn raft_engine_behaves_like_the_model(steps in prop::collection::vec(step(), 1..80)) {
@@ -196,7 +197,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(sized(40, 300)))]
 
     #[test]
     fn the_simulated_log_behaves_like_the_model(steps in prop::collection::vec(step(), 1..80)) {

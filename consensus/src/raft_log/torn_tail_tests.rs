@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::tests::{SMALL, append, entry, open_engine};
@@ -170,7 +171,7 @@ fn old_batches_in_a_recycled_file_prove_nothing() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(ProptestConfig::with_cases(sized(24, 150)))]
 
     /// After the last sync follow unsynced compactions and one batch with entries. A power cut may
     /// keep any of their sectors. That must never look like damage, and all synced data must

@@ -12,6 +12,7 @@ use tidelog_engine::directory::{NewIdentity, OpenError};
 use tidelog_engine::embedded;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId, Offset};
 
 use crate::world::{CONFIG, GROUP, LOG, checkpoint, data, entry, formatted, log_files, options, read_all};
@@ -103,7 +104,7 @@ fn what_is_promised_on_top_of_a_kept_cache_survives_the_power_cut_that_follows()
     let clean = formatted(1);
     let mut points = 0;
     while let Some((stopped, promised)) = stopped_after(&clean, points) {
-        for seed in 0..3 {
+        for seed in 0..sized(1, 3) {
             let disk = stopped.fork();
             let mut promised = promised;
             disk.crash(Crash::ProcessOnly);

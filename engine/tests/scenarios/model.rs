@@ -10,6 +10,7 @@ use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::log::{AppendStamp, Appended, LogReader, LogWriter, ReadError, Visible};
 use tidelog_engine::replica::{Engine, LogConfig, LogState};
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_testkit::sized;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
@@ -252,7 +253,7 @@ fn run(mode: Mode, segment_bytes: u64, steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(4, 24)))]
 
     /// Segments of a few frames, so most of the log is sealed.
     #[test]

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use tidelog_engine::replica::{Engine, LogState};
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::world::{
@@ -115,7 +116,7 @@ fn a_log_under_consensus_ends_in_the_same_bytes_after_any_crash() {
         append(&mut writer, 1..=40);
         log_files(&disk)
     };
-    for seed in 0..900 {
+    for seed in 0..sized(90, 900) {
         let disk = formatted(seed);
         let mut rng = Rng(seed);
         let mut applied: (u64, Option<LogState>) = (0, None);
@@ -157,5 +158,5 @@ fn a_log_under_consensus_ends_in_the_same_bytes_after_any_crash() {
         assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 40, "seed {seed}");
         assert!(writer.state().active_position > Position::ZERO);
     }
-    assert!(images.len() > 1_000, "{} distinct images", images.len());
+    assert!(images.len() > sized(100, 1_000), "{} distinct images", images.len());
 }

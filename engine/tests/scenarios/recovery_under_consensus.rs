@@ -4,6 +4,7 @@ use tidelog_engine::replica::{LogState, ProducerStamp, SequenceCheck};
 use tidelog_engine::segment::parse_file_name;
 use tidelog_engine::storage::sim_disk::{Crash, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_testkit::sized;
 use tidelog_wire::batch::{Codec, ProducerStamp as Claim};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
@@ -49,7 +50,7 @@ fn replay_compares_valid_frames_and_writes_only_what_is_missing() {
 #[test]
 fn after_any_power_cut_replay_ends_in_the_same_bytes() {
     let expected = undisturbed(60);
-    for seed in 0..300 {
+    for seed in 0..sized(40, 300) {
         let (disk, state) = crashed(seed % 40, 60 - seed % 7, Crash::PowerCut { seed });
         let engine = engine(&disk);
         let (mut writer, recovery) = open(&engine, (seed % 40 > 0).then_some(&state));
@@ -238,7 +239,7 @@ fn files_that_do_not_belong_here_are_quarantined() {
 /// Recovery syncs all data that it keeps, so a power cut after the replay loses none of it.
 #[test]
 fn what_recovery_keeps_survives_a_power_cut_after_the_next_checkpoint() {
-    for seed in 0..100 {
+    for seed in 0..sized(20, 100) {
         let (disk, state) = crashed(5, 30, Crash::ProcessOnly);
         let second = engine(&disk);
         let (mut writer, _) = open(&second, Some(&state));
@@ -255,7 +256,7 @@ fn what_recovery_keeps_survives_a_power_cut_after_the_next_checkpoint() {
 /// Recovering twice gives the same bytes as recovering once.
 #[test]
 fn recovering_twice_is_recovering_once() {
-    for seed in 0..100 {
+    for seed in 0..sized(20, 100) {
         let (disk, state) = crashed(seed % 20 + 1, 40, Crash::PowerCut { seed });
         drop(open(&engine(&disk), Some(&state)));
         let once = log_files(&disk);

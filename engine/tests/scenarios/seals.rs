@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use tidelog_engine::replica::{LogConfig, LogState};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_testkit::sized;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
@@ -109,7 +110,7 @@ fn sealed_again_by_recovery(disk: &SimDisk, config: LogConfig, state: Option<&Lo
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(1, 3)))]
 
     #[test]
     fn a_segment_below_the_mark_is_sealed_again(segment_bytes in 600..3_000_u64, marked in 0..4_usize) {

@@ -9,15 +9,13 @@ use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message};
+use tidelog_testkit::sized;
 
 use super::api::ApiKey;
 use super::field::Field;
 use super::reader::Reader;
 use super::writer::Writer;
 pub(super) use sample::{Random, Sample};
-
-/// Random messages of each API and version.
-const CASES: u64 = 50;
 
 #[test]
 fn every_message_agrees_with_the_crate_kafka_protocol() {
@@ -37,7 +35,7 @@ where
     for version in api.versions().filter(|version| !is_of_share_groups || *version <= Theirs::VERSIONS.max) {
         let flexible = api.is_flexible(version);
         assert_eq!(header_version(flexible), Theirs::header_version(version), "{api:?} version {version}");
-        for seed in 0..CASES {
+        for seed in 0..sized(10, 50) {
             let message = Ours::sample(&mut Random(seed), version);
             let case = || format!("{api:?} version {version}: {message:?}");
             let bytes = encoded(&message, flexible, version);

@@ -15,6 +15,7 @@ use tidelog_state::cluster::{NodeRecord, NodeState, Replication};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{ChannelUuid, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId};
 
 use super::local::LocalChanges;
@@ -77,7 +78,7 @@ fn one_node_becomes_three() {
 /// placed. The group needed both of its two voters, and the second one's disk failed.
 #[test]
 fn a_group_that_grows_from_one_voter_to_three_never_has_two() {
-    for seed in 1..40 {
+    for seed in 1..sized(8, 40) {
         let mut model = Model::new(1, 2, seed);
         model.join(NodeId(1));
         model.settle();
@@ -117,7 +118,7 @@ fn three_nodes_become_one() {
 /// remained, and neither could lead.
 #[test]
 fn a_leaving_leader_removes_no_voter_before_its_replacement_votes() {
-    for seed in 1..20 {
+    for seed in 1..sized(5, 20) {
         let mut model = Model::new(5, 3, seed);
         model.settle();
         for node in [3, 4].map(NodeId) {
@@ -144,7 +145,7 @@ fn a_leaving_leader_removes_no_voter_before_its_replacement_votes() {
 /// both remaining voters, and elections between two took seconds on a busy machine.
 #[test]
 fn three_voters_become_one_without_a_state_of_two() {
-    for seed in 1..40 {
+    for seed in 1..sized(8, 40) {
         let mut model = Model::new(3, 3, seed);
         model.settle();
         model.commits_all = true;
@@ -197,7 +198,7 @@ fn a_drain_can_be_cancelled_until_the_node_is_empty() {
     let (drain, keep) =
         (MetaCommand::DrainNode { node: NodeId(2) }, MetaCommand::KeepNode { node: NodeId(2) });
     let (mut kept, mut too_late) = (0, 0);
-    for steps in (0..400).step_by(5) {
+    for steps in (0..400).step_by(sized(25, 5)) {
         let mut model = Model::new(4, 4, 9);
         model.settle();
         let before = model.spread();
@@ -521,7 +522,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(16, 192)))]
 
     /// Nodes join, leave, fail and are wiped. Leaders take steps in any order, each as if newly
     /// elected. No change costs a group its quorum. Once all nodes are up, the cluster settles

@@ -29,6 +29,7 @@ use tidelog_node::runtime::{
 use tidelog_state::channels::{ChannelState, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_testkit::eventually_async;
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::ids::{
     ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset, Partition,
@@ -109,16 +110,14 @@ impl Cluster {
         config.metrics = Arc::new(NodeMetrics::default());
         config.start = start;
         port_is_free(config.listen).await;
-        let started = async {
-            loop {
-                match Node::start(config.clone()).await {
-                    // A task that the end of the last run has cancelled still holds the directory.
-                    Err(StartError::Engine(OpenError::Lock(_))) => {}
-                    started => return started.unwrap(),
-                }
+        let started = eventually_async("the directory is free", async || {
+            match Box::pin(Node::start(config.clone())).await {
+                // A task that the end of the last run has cancelled still holds the directory.
+                Err(held @ StartError::Engine(OpenError::Lock(_))) => Err(held),
+                started => Ok(started.unwrap()),
             }
-        };
-        self.nodes[number] = Some(timeout(TIMEOUT, started).await.expect("the directory is free"));
+        });
+        self.nodes[number] = Some(started.await);
     }
 
     /// Starts an additional node, which joins the others. Returns its number.
@@ -266,21 +265,17 @@ pub(crate) fn batch(value: &str) -> Bytes {
 
 /// Waits until the port is free. A killed node's connections may keep it for a short time.
 async fn port_is_free(address: SocketAddr) {
-    let free = async {
-        while UdpSocket::bind(address).is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    assert!(timeout(TIMEOUT, free).await.is_ok(), "{address} is still in use");
+    eventually_async(&format!("{address} is free"), async || UdpSocket::bind(address).map(drop)).await;
 }
 
 /// Free addresses on an IP address of their own. So no other test can take them while a node is
 /// stopped.
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
     static CALLS: AtomicU16 = AtomicU16::new(1);
-    let [high, low] = CALLS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-    let [.., process] = std::process::id().to_be_bytes();
-    let ip = Ipv4Addr::new(127, process.max(1), high, low);
+    let [_, call] = CALLS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    let [.., high, low] = std::process::id().to_be_bytes();
+    // 127.0.0.0/16 has the nodes of other tests, and 127.255.255.255 is for broadcasts.
+    let ip = Ipv4Addr::new(127, high.clamp(1, 254), low, call);
     let sockets: Vec<_> = (0..count).map(|_| UdpSocket::bind((ip, 0)).unwrap()).collect();
     sockets.iter().map(|socket| socket.local_addr().unwrap()).collect()
 }
@@ -306,9 +301,11 @@ fn config(
             prefill_bytes: 0,
             ..EngineLogOptions::default()
         },
+        reserve_bytes: 1 << 20,
         // Checkpoints do not depend on how long a test takes.
         checkpoints: CheckpointPace { interval: Duration::from_secs(3_600), ..CheckpointPace::default() },
         apply: ParallelApply { threads: 3, bytes_min: 0 },
+        reserve_bytes: 1 << 20,
         ..NodeTuning::default()
     };
     NodeConfig {

@@ -118,7 +118,15 @@ impl Arguments {
                 6,
             )
         };
-        Plan { first, again_one_in, again, again_points, threads: self.threads(), skipped_syncs }
+        Plan {
+            points_one_in: 1,
+            first,
+            again_one_in,
+            again,
+            again_points,
+            threads: self.threads(),
+            skipped_syncs,
+        }
     }
 
     fn threads(&self) -> NonZeroUsize {

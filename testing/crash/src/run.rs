@@ -24,6 +24,8 @@ use crate::trace::Trace;
 /// How thoroughly to check a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
+    /// Check one in this many points, evenly spread.
+    pub(crate) points_one_in: usize,
     /// States to build at each point.
     pub(crate) first: Effort,
     /// For one in this many states, also record and crash the recovery. States in which only the
@@ -94,7 +96,7 @@ pub(crate) struct Outcome {
     pub(crate) tally: Tally,
 }
 
-/// Records `scenario` and checks all of its points. Calls `done` with the number of newly completed
+/// Records `scenario` and checks its points. Calls `done` with the number of newly completed
 /// points and the total.
 ///
 /// # Errors
@@ -105,7 +107,9 @@ pub(crate) fn run<S: Scenario>(
     done: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Outcome> {
     let trace = check::record(scenario, plan.skipped_syncs)?;
-    let points = trace.points();
+    let all_points = trace.points();
+    let operations = all_points.len().saturating_sub(1);
+    let points: Vec<usize> = all_points.into_iter().step_by(plan.points_one_in.max(1)).collect();
     let next = AtomicUsize::new(0);
     let tallies = Mutex::new(BTreeMap::new());
     thread::scope(|scope| {
@@ -123,7 +127,6 @@ pub(crate) fn run<S: Scenario>(
     for (_, one) in tallies.into_inner().unwrap_or_else(PoisonError::into_inner) {
         tally.add(one);
     }
-    let operations = points.len().saturating_sub(1);
     Ok(Outcome { workload: scenario.name(), operations, tally })
 }
 

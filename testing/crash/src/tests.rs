@@ -2,6 +2,8 @@
 
 use std::num::NonZeroUsize;
 
+use tidelog_testkit::sized;
+
 use crate::recorder::SkippedSyncs;
 use crate::run::{Outcome, Plan};
 use crate::states::Effort;
@@ -9,6 +11,7 @@ use crate::workloads::{replay, run_named};
 
 fn plan(threads: usize) -> Plan {
     Plan {
+        points_one_in: 1,
         first: Effort { exhaustive: 32, systematic: 4, seeds: 4 },
         again_one_in: 50,
         again: Effort { exhaustive: 4, systematic: 2, seeds: 1 },
@@ -64,7 +67,8 @@ fn directory_syncs_that_do_nothing_are_found() {
 /// The same for the syncs of the raft log.
 #[test]
 fn a_raft_log_whose_syncs_do_nothing_is_found() {
-    let plan = Plan { skipped_syncs: SkippedSyncs::FileSyncs, again_one_in: 0, ..plan(2) };
+    let points_one_in = sized(11, 1);
+    let plan = Plan { points_one_in, skipped_syncs: SkippedSyncs::FileSyncs, again_one_in: 0, ..plan(2) };
     assert!(!run("raft", &plan).tally.violations.is_empty());
 }
 
@@ -76,52 +80,48 @@ fn recovery_that_does_not_sync_what_it_keeps_is_found() {
     assert!(!found.is_empty());
 }
 
-/// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
-mod exhaustive {
-    use super::*;
+/// Checks every point of a workload with a crash of only the process.
+fn kills(workload: &str) -> Outcome {
+    let none = Effort { exhaustive: 0, systematic: 1, seeds: 0 };
+    let plan = Plan { first: none, again_one_in: u64::MAX, again: none, again_points: 30, ..plan(2) };
+    run(workload, &plan)
+}
 
-    /// Checks every point of a workload with a crash of only the process.
-    fn kills(workload: &str) -> Outcome {
-        let none = Effort { exhaustive: 0, systematic: 1, seeds: 0 };
-        let plan = Plan { first: none, again_one_in: u64::MAX, again: none, again_points: 30, ..plan(2) };
-        run(workload, &plan)
+/// Regression test. raft-engine had created its next file, and the process was killed before the
+/// directory was synced. The next start found the file in the page cache and wrote entries to it,
+/// which it synced and acknowledged. Nothing ever synced the name of the file, so a power failure
+/// lost the file with the entries.
+#[test]
+fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
+    for workload in ["raft", "recycled"] {
+        assert_eq!(kills(workload).tally.violations, []);
     }
+}
 
-    /// Regression test. raft-engine had created its next file, and the process was killed before the
-    /// directory was synced. The next start found the file in the page cache and wrote entries to it,
-    /// which it synced and acknowledged. Nothing ever synced the name of the file, so a power failure
-    /// lost the file with the entries.
-    #[test]
-    fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
-        for workload in ["raft", "recycled"] {
-            assert_eq!(kills(workload).tally.violations, []);
-        }
+/// Regression test. One batch of entries was unsynced and the next one was being written when the
+/// power failed. A sector of the first batch was lost. At the start, raft-engine checks only the
+/// entries of the last batch, so it accepted the torn ones, and the group did not load.
+#[test]
+fn no_valid_batch_follows_torn_entries() {
+    for workload in ["raft", "recycled"] {
+        assert_eq!(run(workload, &Plan { again_one_in: 0, ..plan(2) }).tally.violations, []);
     }
+}
 
-    /// Regression test. One batch of entries was unsynced and the next one was being written when the
-    /// power failed. A sector of the first batch was lost. At the start, raft-engine checks only the
-    /// entries of the last batch, so it accepted the torn ones, and the group did not load.
-    #[test]
-    fn no_valid_batch_follows_torn_entries() {
-        for workload in ["raft", "recycled"] {
-            assert_eq!(run(workload, &Plan { again_one_in: 0, ..plan(2) }).tally.violations, []);
-        }
-    }
+/// On a full disk, a shrink copies the kept entries and votes, and then removes and truncates the files that had them. The power
+/// may fail between any two of these operations.
+#[test]
+fn a_power_cut_during_a_shrink_loses_no_synced_entry_or_vote() {
+    let first = Effort { exhaustive: 8, systematic: 1, seeds: 0 };
+    let plan = Plan { points_one_in: sized(5, 1), first, again_one_in: 0, ..plan(2) };
+    assert_eq!(run("shrink", &plan).tally.violations, []);
+}
 
-    /// On a full disk, a shrink copies the kept entries and votes, and then removes and truncates the files that had them. The power
-    /// may fail between any two of these operations.
-    #[test]
-    fn a_power_cut_during_a_shrink_loses_no_synced_entry_or_vote() {
-        let first = Effort { exhaustive: 8, systematic: 1, seeds: 0 };
-        assert_eq!(run("shrink", &Plan { first, again_one_in: 0, ..plan(2) }).tally.violations, []);
-    }
-
-    /// Regression test. A staged segment was renamed into its log, and the process was killed before
-    /// the directory was synced. The next start found the segment there and wrote the checkpoint that
-    /// names it. A power failure then moved the segment back to the staging directory, and its records
-    /// were reported as damaged.
-    #[test]
-    fn an_installed_segment_without_a_durable_name_is_synced_before_use() {
-        assert_eq!(kills("install").tally.violations, []);
-    }
+/// Regression test. A staged segment was renamed into its log, and the process was killed before
+/// the directory was synced. The next start found the segment there and wrote the checkpoint that
+/// names it. A power failure then moved the segment back to the staging directory, and its records
+/// were reported as damaged.
+#[test]
+fn an_installed_segment_without_a_durable_name_is_synced_before_use() {
+    assert_eq!(kills("install").tally.violations, []);
 }

@@ -20,7 +20,8 @@ const FULL_RUN_SEEDS: u64 = 500;
 #[command(name = "tidelog-sim-mirror", version)]
 struct Arguments {
     /// Seeds to simulate: `A..B`, both included. From 500 seeds on, each counted event must occur.
-    #[arg(long, value_parser = parse_seeds, default_value = "1..10", conflicts_with_all = ["seed", "defects"])]
+    // A test plays seed 1.
+    #[arg(long, value_parser = parse_seeds, default_value = "2..10", conflicts_with_all = ["seed", "defects"])]
     seeds: RangeInclusive<u64>,
     /// Simulate only this seed.
     #[arg(long)]

@@ -1,6 +1,7 @@
 //! Tests of building batches and reading their records.
 
 use proptest::prelude::*;
+use tidelog_testkit::sized;
 
 use super::*;
 use crate::batch::{Batch, BatchHeader, BatchLimits, HEADER_BYTES, PREFIX_BYTES, ProducerStamp};
@@ -264,7 +265,7 @@ fn the_largest_window_of_zstd_is_readable() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(sized(16, 64)))]
 
     #[test]
     fn built_batches_are_readable(codec in codec(), records in proptest::collection::vec(plain(), 1..40)) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::Membership;
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{Generation, LogId};
 
 use super::{LIMITS, save, sender};
@@ -213,7 +214,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(48, 512)))]
 
     /// At no time do two members read the same partition. After any history, members that follow the
     /// protocol share all partitions.

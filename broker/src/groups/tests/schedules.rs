@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use tidelog_messages::kafka::ErrorCode;
 use tidelog_state::groups::Membership;
+use tidelog_testkit::sized;
 
 use super::{LIMITS, join, save, sender};
 use crate::groups::group::Group;
@@ -233,7 +234,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(48, 512)))]
 
     /// In every epoch, a partition has at most one member. Every request gets exactly one answer, even
     /// if all members fall silent.

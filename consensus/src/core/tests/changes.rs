@@ -1,6 +1,7 @@
 //! Membership changes under faults: random schedules, and a crash at every step of a change.
 
 use proptest::prelude::*;
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{NodeId, ReplicaId};
 
 use super::super::*;
@@ -267,7 +268,7 @@ fn demand_progress(cluster: &mut Cluster, given: &mut Given) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(160))]
+    #![proptest_config(ProptestConfig::with_cases(sized(16, 160)))]
 
     /// After every step the cluster checks that all nodes apply the same entries without gaps, and
     /// that a quorum of the current members has every acknowledged entry on disk.

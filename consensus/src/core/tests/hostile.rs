@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::super::snapshot_metadata::SnapshotData;
@@ -271,7 +272,7 @@ fn arbitrary_message() -> impl Strategy<Value = Message> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(sized(48, 256)))]
 
     /// No sequence of messages stops the process: not on a leader, a follower or a candidate, and
     /// not with a slow disk.

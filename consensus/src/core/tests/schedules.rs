@@ -2,6 +2,7 @@
 //! everything that was acknowledged.
 
 use proptest::prelude::*;
+use tidelog_testkit::sized;
 use tidelog_wire::ids::NodeId;
 
 use super::super::*;
@@ -86,7 +87,7 @@ fn act(cluster: &mut Cluster, step: Step, token: &mut u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(192))]
+    #![proptest_config(ProptestConfig::with_cases(sized(24, 192)))]
 
     /// After every step the cluster checks that all nodes apply the same entries without gaps, and
     /// that nothing is acknowledged before a quorum of disks has it.

@@ -2,6 +2,7 @@
 
 use tidelog_engine::log::compaction::Merge;
 use tidelog_engine::storage::Position;
+use tidelog_testkit::sized;
 
 use super::*;
 use crate::world::empty_replica;
@@ -72,7 +73,8 @@ fn a_merge_ends_with_the_files_of_an_undamaged_replica_or_leaves_the_damage() {
     let last = CompactionGoal { keys: last, tombstones: last };
     whole.compact(last, KEYS_MAX, 1 << 20);
     let mut repaired = 0;
-    for case in 0..300 {
+    let cases = sized(30, 300);
+    for case in 0..cases {
         let random = |number: u64| mixed(case * 100 + number);
         let pick = |number: u64, count: usize| bases[usize::try_from(random(number)).unwrap() % count];
         let [(one, first), (other, second)] = [0, 10].map(|from| {
@@ -105,7 +107,8 @@ fn a_merge_ends_with_the_files_of_an_undamaged_replica_or_leaves_the_damage() {
             }
         }
     }
-    assert!((400..600).contains(&repaired), "{repaired} of 600 replicas");
+    let replicas = 2 * cases;
+    assert!((replicas * 2 / 3..replicas).contains(&repaired), "{repaired} of {replicas} replicas");
 }
 
 /// The replica has lost a segment with tombstones that the other one has removed.

@@ -9,6 +9,7 @@ use tidelog_engine::offline::{self, Dumped, Finding, NotJudged, Why};
 use tidelog_engine::replica::{Checkpoint, Members};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{LogId, NodeId, Offset, Partition, ReplicaId, TimestampMs};
 
 use crate::offline::harm::{Harm, harm, inflict};
@@ -501,7 +502,7 @@ fn bytes_of(range: &Range<u64>) -> Range<usize> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(32, 192)))]
 
     /// Without a copy, no valid data is lost and none appears that did not exist. A file may be
     /// moved to quarantine only if its frames are there in their correct positions.

@@ -7,6 +7,7 @@ use tidelog_engine::offline::repair::{Action, Plan, RepairError, Repaired, plan,
 use tidelog_engine::offline::{self, Detail, Label, Part};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::offline::harm::{Harm, harm, inflict};
@@ -430,7 +431,7 @@ fn zeros_after_the_last_frame_stay_when_the_frames_are_mended() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(24, 128)))]
 
     /// Whatever the damage to the files, a healthy copy restores the same bytes.
     #[test]

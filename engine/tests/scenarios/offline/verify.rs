@@ -9,6 +9,7 @@ use tidelog_engine::replica::{Checkpoint, Members};
 use tidelog_engine::segment::header::HeaderFault;
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{LogId, NodeId, Offset, Partition, ReplicaId, TimestampMs};
 
 use crate::offline::harm::{harm, inflict};
@@ -380,7 +381,7 @@ fn a_copy_without_its_directory_is_judged_by_itself() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(48, 192)))]
 
     /// Whatever happened to a file, its parts add up to its length. No untouched frame below the
     /// durable mark loses its label.

@@ -556,45 +556,38 @@ fn a_drained_node_leads_only_where_no_other_can_and_the_last_one_is_refused() {
     assert!(refuse_drain(cluster.catalogue(), NodeId(0), &nodes([0])).is_some(), "the others are down");
 }
 
-mod exhaustive {
-    use super::*;
-
-    /// The rates follow Zipf's law. In the first case, some partitions are too hot.
-    ///
-    /// Regression: all voters of a group led a busy partition, so one of them had to lead that group too.
-    #[test]
-    fn sixty_three_nodes_share_a_skewed_load_of_fifty_thousand_partitions_and_then_rest() {
-        for (offset, has_hot) in [(2, true), (12, false)] {
-            let mut cluster = Cluster::new("", 3);
-            for _ in 0..25 {
-                cluster.create(2_000, None, |_| (0, 0));
-            }
-            cluster.join(3..63);
-            for (at, load) in (0_u64..).zip(cluster.logs.values_mut()) {
-                let rate = 1_000 * MIB / (offset + at * 7_919 % 50_000);
-                *load = (MIB + rate * 600, rate);
-            }
-            let plans = cluster.settle();
-            let hot: Vec<LogId> =
-                hot_partitions(cluster.catalogue(), &cluster.loads).iter().map(|one| one.log).collect();
-            let (led, written) = cluster.sums(|log| cluster.logs[&log].1);
-            let (leads_hot, stores_hot) = cluster.sums(|log| u64::from(hot.contains(&log)));
-            let busiest = [(led, leads_hot), (written, stores_hot)].map(|(rates, hot)| {
-                percents(&rates)
-                    .into_iter()
-                    .zip(hot.into_values())
-                    .filter(|(_, hot)| *hot == 0)
-                    .max()
-                    .unwrap()
-                    .0
-            });
-            println!(
-                "{plans} plans, {} groups, busiest {busiest:?} %",
-                cluster.catalogue().data_groups().count()
-            );
-            assert_eq!(!hot.is_empty(), has_hot);
-            assert!(busiest.iter().all(|percent| *percent <= 120), "{busiest:?}");
-            assert_eq!(cluster.settle(), 0);
+/// The full size has the most nodes and partitions that a cluster may have. The rates follow Zipf's law. In the first
+/// case, some partitions are too hot.
+///
+/// Regression: all voters of a group led a busy partition, so one of them had to lead that group too.
+#[test]
+fn many_nodes_share_a_skewed_load_of_many_partitions_and_then_rest() {
+    let nodes = sized(21, 63);
+    let channels = sized(1, 25);
+    for (offset, has_hot) in [(2, true), (12, false)] {
+        let mut cluster = Cluster::new("", 3);
+        for _ in 0..channels {
+            cluster.create(2_000, None, |_| (0, 0));
         }
+        cluster.join(3..nodes);
+        for (at, load) in (0_u64..).zip(cluster.logs.values_mut()) {
+            let rate = 1_000 * MIB / (offset + at * 7_919 % (channels * 2_000));
+            *load = (MIB + rate * 600, rate);
+        }
+        let plans = cluster.settle();
+        let hot: Vec<LogId> =
+            hot_partitions(cluster.catalogue(), &cluster.loads).iter().map(|one| one.log).collect();
+        let (led, written) = cluster.sums(|log| cluster.logs[&log].1);
+        let (leads_hot, stores_hot) = cluster.sums(|log| u64::from(hot.contains(&log)));
+        let busiest = [(led, leads_hot), (written, stores_hot)].map(|(rates, hot)| {
+            percents(&rates).into_iter().zip(hot.into_values()).filter(|(_, hot)| *hot == 0).max().unwrap().0
+        });
+        println!(
+            "{plans} plans, {} groups, busiest {busiest:?} %",
+            cluster.catalogue().data_groups().count()
+        );
+        assert_eq!(!hot.is_empty(), has_hot);
+        assert!(busiest.iter().all(|percent| *percent <= 120), "{busiest:?}");
+        assert_eq!(cluster.settle(), 0);
     }
 }

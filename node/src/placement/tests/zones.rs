@@ -60,7 +60,7 @@ fn the_meta_group_has_five_voters_only_if_no_zone_gets_three() {
 /// A move for the balance must not open a moment in which the loss of one zone stops a group.
 #[test]
 fn a_growing_cluster_survives_the_loss_of_a_zone_at_every_step() {
-    for seed in 1..10 {
+    for seed in 1..sized(3, 10) {
         let mut model = Model::in_zones("abcaa", 3, 4, seed * 2);
         model.settle();
         model.join(NodeId(3));
@@ -205,7 +205,7 @@ fn a_misspelled_zone_is_refused_at_a_restart_and_at_a_join_and_changes_nothing()
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 16, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sized(4, 32), max_shrink_iters: 16, ..ProptestConfig::default() })]
 
     /// Nodes join, leave, fail, are wiped, and change their zones. The moves end, also while nodes are down. Once
     /// all are up, each group is spread as well as any choice of its voters could be.

@@ -5,6 +5,7 @@ use tidelog_consensus::core::WriteAhead;
 use tidelog_consensus::raft_log::{GroupWrite, WrittenAhead};
 use tidelog_engine::replica::PRODUCERS_MAX;
 use tidelog_engine::segment::file_name;
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
@@ -269,7 +270,7 @@ fn next_command(world: &World, kind: u8, producer: i64, number: &mut u64) -> Com
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(8, 64)))]
 
     /// Three producers share a table for two.
     #[test]

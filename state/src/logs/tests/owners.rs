@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
@@ -200,7 +201,7 @@ fn each_seeded_defect_of_producers_fails_its_test() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(8, 32)))]
 
     #[test]
     fn no_outcome_depends_on_which_entries_are_applied_together(

@@ -2,6 +2,7 @@
 //! entries, end with the same bytes.
 
 use proptest::prelude::*;
+use tidelog_testkit::sized;
 
 use super::world::{World, append, close, log, open, plain};
 use super::*;
@@ -59,7 +60,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(sized(16, 96)))]
 
     #[test]
     fn checkpoints_and_crashes_anywhere_change_nothing(steps in prop::collection::vec(any_step(), 1..70)) {

@@ -1,4 +1,5 @@
 use tidelog_engine::defects::{Defect, play};
+use tidelog_testkit::sized;
 
 use super::{NAMES, Task, named};
 use crate::check;
@@ -9,7 +10,7 @@ use crate::states::Choice;
 /// How often to record each recovery again.
 const AGAIN: usize = 2;
 
-/// Records a workload, and at each of its points the recovery from a killed process, several times.
+/// Records a workload, and at its points the recovery from a killed process, several times.
 struct Repeat;
 
 impl Task for Repeat {
@@ -20,7 +21,7 @@ impl Task for Repeat {
         let first = check::record(scenario, SkippedSyncs::Nothing).unwrap();
         let again = check::record(scenario, SkippedSyncs::Nothing).unwrap();
         assert!(first.operations == again.operations, "the workload {name} differs between runs");
-        for point in first.points() {
+        for point in first.points().into_iter().step_by(sized(17, 1)) {
             let crashed = Choice::Process.crash(&first.disk_at(point).unwrap());
             let guarantee = first.guarantee_at(point).unwrap();
             let record = || {
@@ -73,18 +74,13 @@ fn a_checkpoint_of_a_parent_before_that_of_its_child_is_found() {
     assert!(broken.0.contains("open the child"), "{broken}");
 }
 
-/// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
-mod exhaustive {
-    use super::*;
-
-    /// Regression test. raft-engine read its two queues on two threads, and the faster thread truncated
-    /// its torn tail first. The name of a second crash counts the operations of the recovery before it.
-    /// So two runs had different results, and the printed command could rebuild a state without the
-    /// violation.
-    #[test]
-    fn workloads_and_recoveries_are_deterministic() {
-        for name in NAMES {
-            named(name, &Repeat, false).unwrap();
-        }
+/// Regression test. raft-engine read its two queues on two threads, and the faster thread truncated
+/// its torn tail first. The name of a second crash counts the operations of the recovery before it.
+/// So two runs had different results, and the printed command could rebuild a state without the
+/// violation.
+#[test]
+fn workloads_and_recoveries_are_deterministic() {
+    for name in NAMES {
+        named(name, &Repeat, false).unwrap();
     }
 }

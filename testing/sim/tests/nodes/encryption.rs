@@ -107,9 +107,9 @@ impl Cluster {
                 min_bytes: 1,
                 max_wait_ms: 50,
                 any_replica: true,
+                isolation: Isolation::Uncommitted,
             };
-            let fetch =
-                async || broker.records().fetch(&request, Isolation::Uncommitted, &mut Unlimited).await;
+            let fetch = async || broker.records().fetch(&request, &mut Unlimited).await;
             let fetched = Box::pin(self.retried(fetch)).await;
             for mut batches in fetched.batches {
                 while let Some(batch) = AnyBatch::take_first(&mut batches, BatchLimits::CAP).unwrap() {
@@ -253,6 +253,8 @@ impl Cluster {
 
 /// The machines that stop lead the meta group and the log.
 fn crash_at_each_step(change: Change, is_all: bool) {
+    // The small size crashes one node and all nodes at different steps.
+    let one_in = sized(if is_all { 13 } else { 11 }, 1);
     for node in [0, 1] {
         let crashes = |steps: &u64| {
             let (round, mut has_crashed) = (Round { change, node, steps: *steps, is_all }, false);
@@ -261,31 +263,27 @@ fn crash_at_each_step(change: Change, is_all: bool) {
             cluster.play(async |cluster| has_crashed = Box::pin(cluster.crash_during(round)).await);
             has_crashed
         };
-        let steps = (0..1_000).take_while(crashes).count();
+        let steps = (0..1_000).step_by(one_in).take_while(crashes).count() * one_in;
         assert!((20..1_000).contains(&steps), "node {node} has made {steps} steps");
     }
 }
 
-mod exhaustive {
-    use super::{Change, crash_at_each_step};
+#[test]
+fn a_crash_of_one_node_at_any_step_of_enable_loses_nothing() {
+    crash_at_each_step(Change::Enable, false);
+}
 
-    #[test]
-    fn a_crash_of_one_node_at_any_step_of_enable_loses_nothing() {
-        crash_at_each_step(Change::Enable, false);
-    }
+#[test]
+fn a_crash_of_all_nodes_at_any_step_of_enable_loses_nothing() {
+    crash_at_each_step(Change::Enable, true);
+}
 
-    #[test]
-    fn a_crash_of_all_nodes_at_any_step_of_enable_loses_nothing() {
-        crash_at_each_step(Change::Enable, true);
-    }
+#[test]
+fn a_crash_of_one_node_at_any_step_of_a_rotation_loses_nothing() {
+    crash_at_each_step(Change::Rotate, false);
+}
 
-    #[test]
-    fn a_crash_of_one_node_at_any_step_of_a_rotation_loses_nothing() {
-        crash_at_each_step(Change::Rotate, false);
-    }
-
-    #[test]
-    fn a_crash_of_all_nodes_at_any_step_of_a_rotation_loses_nothing() {
-        crash_at_each_step(Change::Rotate, true);
-    }
+#[test]
+fn a_crash_of_all_nodes_at_any_step_of_a_rotation_loses_nothing() {
+    crash_at_each_step(Change::Rotate, true);
 }

@@ -14,7 +14,7 @@ impl Cluster {
 /// A third of the answers get lost, so nodes repeat batches that are recorded already.
 #[test]
 fn events_survive_failovers_and_a_lost_majority_and_none_is_doubled() {
-    for seed in 1..=3 {
+    for seed in 1..=sized(1, 3) {
         let mut cluster = Cluster::new(seed);
         cluster.settings.network.answer_loss_permille = 300;
         cluster.links = Links::new(Chance::new(seed), cluster.settings.network);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tidelog_testkit::sized;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -135,7 +136,7 @@ fn a_decider_that_is_wiped_before_anybody_knows_its_decision_decides_again() {
 /// Node 2 never returns, so the cluster needs the first replica of node 1.
 #[test]
 fn a_founder_keeps_its_place_after_a_power_cut_at_each_step() {
-    for step in 0..24 {
+    for step in (0..24).step_by(sized(3, 1)) {
         cluster(5).play(async |cluster| {
             cluster.decide_alone().await;
             cluster.links.cut(NodeId(0), NodeId(1));

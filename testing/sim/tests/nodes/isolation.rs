@@ -105,7 +105,7 @@ fn a_node_without_links_is_cut_off_and_takes_no_other_node_for_gone() {
 /// second one kept its leadership and its old list of users, so a removed user still read and wrote.
 #[test]
 fn a_node_that_misses_a_change_behind_a_dead_link_hands_over_its_leadership() {
-    for seed in 1..=2 {
+    for seed in 1..=sized(1, 2) {
         Cluster::new(seed).play(async |cluster| {
             let group = cluster.begin_settled().await;
             cluster.cut(0, 1);

@@ -1,7 +1,7 @@
 //! Scenarios with three nodes of the simulator, step by step: a test says what happens and when.
 //!
 //! The simulator itself draws everything from a seed. These tests are for cases that a random run
-//! reaches too rarely.
+//! reaches too rarely. Only `seeds` has such random runs.
 
 #![cfg(test)]
 
@@ -31,7 +31,9 @@ mod queues;
 mod rebalancing;
 mod retention;
 mod scale_out;
+mod seeds;
 mod slow_disks;
+mod slow_machines;
 mod split_recovery;
 mod splits;
 mod staging;
@@ -52,12 +54,13 @@ use tidelog_sim::chance::Chance;
 use tidelog_sim::environment::network::Links;
 use tidelog_sim::environment::processes::{Process, Processes};
 use tidelog_sim::environment::store::Store;
-use tidelog_sim::node::{Report, SimNode};
+use tidelog_sim::node::{Report, SimNode, run_nodes};
 use tidelog_sim::schedule::Micros;
 use tidelog_sim::settings::{EncryptionSettings, ScalingSettings, Settings};
 use tidelog_state::channels::{ChannelState, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::Outcome;
+use tidelog_testkit::sized;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, NodeId, Offset, Partition, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
@@ -95,6 +98,7 @@ impl Cluster {
         (settings.little_memory, settings.data_groups, settings.disk_micros) = (false, 1, 500);
         (settings.network.loss_permille, settings.network.repeat_permille) = (0, 0);
         (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
+        settings.tolerates_pauses = true;
         settings.scaling = ScalingSettings::default();
         settings.encryption = EncryptionSettings::default();
         let processes = Processes::new(chance.fork(1), settings.disk_micros);
@@ -195,7 +199,7 @@ impl Cluster {
             while test.as_mut().poll(&mut context) == Poll::Pending {
                 let now = processes.now();
                 links.tend(now);
-                for (process, report) in processes.run(Micros(now.0 + STEP_MICROS)) {
+                for (process, report) in run_nodes(&processes, Micros(now.0 + STEP_MICROS)) {
                     let has_failed = matches!(report, Report::NotStarted(_) | Report::Fatal(_));
                     assert!(!has_failed || disks.iter().any(SimDisk::is_stopped), "{report:?}");
                     if let Report::Started(handle) = report {

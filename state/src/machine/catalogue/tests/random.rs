@@ -2,6 +2,7 @@
 //! increase.
 
 use proptest::prelude::*;
+use tidelog_testkit::sized;
 
 use super::*;
 use crate::access::AccessChange;
@@ -114,6 +115,8 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sized(64, 256)))]
+
     /// At any point the catalogue can be decoded from its bytes and continues identically.
     /// Generations only increase, and so do the leader epochs of a name.
     #[test]
