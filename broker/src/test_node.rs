@@ -201,7 +201,6 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
     let mut tuning = NodeTuning::default();
     tuning.raft_log.prefill_bytes = 0;
     tuning.reserve_bytes = 1 << 20;
-    tuning.reserve_bytes = 1 << 20;
     // Elections of a single node take a fifth of the usual time.
     tuning.tick = Duration::from_millis(5);
     NodeConfig {

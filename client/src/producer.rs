@@ -427,6 +427,7 @@ impl Producer {
 #[cfg(test)]
 mod tests {
     use tidelog_messages::protocol::{ErrorCode, Retry};
+    use tidelog_testkit::eventually_async;
 
     use super::*;
     use crate::tests::fake::{CHANNEL, FakeCluster, Fault, refusal};
@@ -443,9 +444,7 @@ mod tests {
         let producer = client.producer(CHANNEL, ProducerOptions::default()).await.unwrap();
         let record = NewRecord { partition: Some(1), ..NewRecord::value("held up") };
         let _held_up = producer.send(record).await.unwrap();
-        while !producer.shared.is_held_up(1) {
-            tokio::time::sleep(HELD_UP / 10).await;
-        }
+        eventually_async("the partition is held up", async || producer.shared.is_held_up(1)).await;
         for _ in 0..10 {
             let delivery = producer.send(NewRecord::value("flows")).await.unwrap();
             assert_eq!(delivery.delivered().await.unwrap().partition, 0);
@@ -472,9 +471,7 @@ mod tests {
             deliveries.push(producer.send(NewRecord::value("behind")).await.unwrap());
         }
         let [queue] = producer.queues.as_slice() else { panic!("one partition") };
-        while queue.capacity() < queue.max_capacity() {
-            tokio::task::yield_now().await;
-        }
+        eventually_async("the queue is empty", async || queue.capacity() == queue.max_capacity()).await;
         cluster.with(|state| state.withheld.send_replace(false));
         for delivery in deliveries {
             let error = delivery.delivered().await.unwrap_err();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
-use tidelog_broker::test_node::{TIMEOUT, TestNode};
+use tidelog_broker::test_node::TestNode;
 use tidelog_broker::{FetchLimits, Isolation, LogFetch, ResponseBudget, Setting};
 use tidelog_messages::kafka::{
     self, ApiKey, ApiVersion, Batches, ErrorCode, FetchPartition, FetchRequest, FetchResponse, PartitionData,
@@ -16,6 +16,7 @@ use tidelog_messages::protocol::MirrorSpec;
 use tidelog_state::channels::NewChannel;
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::mirrors::{MirrorChange, MirrorMarks, MirroredChannel};
+use tidelog_testkit::eventually_async;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, LeaderEpoch, LogId, Offset, Partition};
 use tokio::sync::watch;
@@ -462,12 +463,10 @@ impl Fixture {
     /// Repeats the change, because a new cluster needs a moment to adopt the apply version.
     pub(crate) async fn change(&self, change: MirrorChange) {
         let id = self.mirrors.catalogue().mirror(NAME).map_or(0, |mirror| mirror.id);
-        let (mut ticks, begun) =
-            (tokio::time::interval(Duration::from_millis(10)), self.mirrors.effects().now());
-        while let Err(error) = Box::pin(self.mirrors.broker.change_mirror(NAME, id, change.clone())).await {
-            assert!(self.mirrors.effects().now() < begun + TIMEOUT, "{error}");
-            ticks.tick().await;
-        }
+        eventually_async("the change of the mirror", async || {
+            Box::pin(self.mirrors.broker.change_mirror(NAME, id, change.clone())).await.map(drop)
+        })
+        .await;
     }
 
     /// Creates a channel with these `values` for each topic of the source that has none.
@@ -533,8 +532,6 @@ impl Fixture {
 
     /// Waits for a condition. A failure shows the state of all logs.
     pub(crate) async fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        let (mut ticks, begun) =
-            (tokio::time::interval(Duration::from_millis(10)), self.mirrors.effects().now());
         let describe = |log| {
             format!(
                 "\n{log}: {:?} {:?} {:?}",
@@ -543,11 +540,8 @@ impl Fixture {
                 self.marks(log).halt
             )
         };
-        while !holds() {
-            let logs = || self.mirrors.handle.readers().logs().into_iter().map(describe).collect::<String>();
-            assert!(self.mirrors.effects().now() < begun + TIMEOUT, "waited for {what}: {}", logs());
-            ticks.tick().await;
-        }
+        let logs = || self.mirrors.handle.readers().logs().into_iter().map(describe).collect::<String>();
+        eventually_async(what, async || if holds() { Ok(()) } else { Err(logs()) }).await;
     }
 }
 

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 
 use crate::reset::ResetKey;
@@ -306,8 +307,9 @@ async fn connections_grow_their_packets_where_the_network_carries_them() {
     let (dialled, accepted) = tokio::join!(connecting, accept);
     let (dialled, accepted) = (dialled.unwrap(), accepted);
     let are_large = || [&dialled, &accepted].iter().all(|end| end.stats().path.current_mtu > 6_000);
-    while !are_large() {
+    eventually_async("the packets grow", async || {
         assert!(dialled.close_reason().is_none(), "the packets never grew");
-        tokio::task::yield_now().await;
-    }
+        are_large()
+    })
+    .await;
 }

@@ -15,7 +15,7 @@
 //! | `links` | each link into the repository has its file and its heading, and each page that the source names exists |
 //! | `book` | docs/SUMMARY.md lists every page but those of errors, and no link is dead in the rendered book |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
-//! | `tests` | no test is ignored, and none sleeps |
+//! | `tests` | no test is ignored, and none sleeps or spins: it waits with `eventually` |
 //!
 //! This module defines every exception to a rule.
 

@@ -134,6 +134,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use rustix::process::{Signal, getpid, kill_process};
+    use tidelog_testkit::eventually;
 
     use super::*;
 
@@ -143,8 +144,6 @@ mod tests {
         let host = Host::new(&std::env::temp_dir()).unwrap();
         host.check_signals().unwrap();
         kill_process(getpid(), Signal::TERM).unwrap();
-        while host.check_signals().is_ok() {
-            std::thread::yield_now();
-        }
+        eventually("the signal arrives", || host.check_signals().is_err());
     }
 }

@@ -437,9 +437,8 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
     let waiting = pipeline.produce(None, request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
     let named = async {
         eve.records().produce(log.unwrap(), batch_of(&["a narrow request still has space"])).await.unwrap();
-        while !is_named(&own, "waiting appends").await {
-            tokio::task::yield_now().await;
-        }
+        eventually_async("the verdict names the limit", async || is_named(&own, "waiting appends").await)
+            .await;
     };
     tokio::select! {
         biased;

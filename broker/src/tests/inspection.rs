@@ -1,8 +1,8 @@
 //! What operators see of transactions, and their aborts.
 
 use tidelog_messages::protocol::{
-    AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,
-    Request, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
+    AccessRequest, Answer, ConsumerRequest, OffsetSpec, OpenRecords, OpenSelection, Owner, Request,
+    SearchAnswer, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
 };
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
@@ -37,9 +37,11 @@ async fn open(broker: &Broker, selection: OpenSelection) -> Vec<OpenRecords> {
 
 /// The offsets of the committed records, and the last stable offset.
 async fn committed(broker: &Broker, log: LogId) -> (Vec<u64>, u64) {
-    let request = BrowseRequest { log, from: BrowseFrom::Offset(Offset(0)), count: 10, search: None };
-    let page = broker.records().browse(request, Isolation::Committed).await.unwrap();
-    (page.records.iter().map(|record| record.offset.get()).collect(), page.high_watermark.get())
+    let stable = broker.records().offset_at(log, OffsetSpec::Stable, false).await.unwrap();
+    let answer = broker.records().answer_search(search::first_step(log)).await;
+    let Ok(SearchAnswer::Page(page)) = answer else { panic!("{answer:?}") };
+    let of_log = page.records.iter().filter(|found| found.partition == log.partition);
+    (of_log.map(|found| found.record.offset.get()).collect(), stable.get())
 }
 
 #[tokio::test]
@@ -124,9 +126,8 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_b
     };
     let outcome = node.handle().submit(GROUP, salvaged, TIMEOUT).await;
     assert!(matches!(outcome, Ok(Outcome::Appended { .. })), "{outcome:?}");
-    while committed(&broker, log).await != (vec![0], 4) {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("the transaction is aborted", async || committed(&broker, log).await == (vec![0], 4))
+        .await;
     assert!(end(&broker, "billing", producer, TransactionEnd::Committed).await.is_err());
 }
 
@@ -185,13 +186,12 @@ async fn control_batches_and_aborted_records_at_the_end_of_a_log_are_no_lag() {
             .await
             .unwrap();
         // On a busy machine the answer may come before the read of the log.
-        let lag = loop {
+        let lag = eventually_async("the age of the lag", async || {
             let answer = broker.monitoring().usage(UsageRequest::Group { name: name.clone() }).await;
             let Ok(UsageAnswer::Group(Some(found))) = answer else { panic!("{answer:?}") };
-            if found.lag.seconds.is_some() {
-                break found.lag.records;
-            }
-        };
+            found.lag.seconds.map(|_| found.lag.records)
+        })
+        .await;
         assert_eq!(lag, Some(expected), "{name}");
     }
 }

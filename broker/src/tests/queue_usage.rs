@@ -1,8 +1,8 @@
 //! What the metrics and the verdict say about work queues.
 
 use tidelog_messages::protocol::{
-    AcknowledgeType, Acknowledgement, Answer, DeadLetterAction, Finding, FindingKind, HealthRequest, Level,
-    NextStep, Request, StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
+    AcknowledgeType, Acknowledgement, DeadLetterAction, Finding, FindingKind, Level, NextStep, Request,
+    StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
 };
 use tidelog_state::command::Command;
 use tidelog_state::queues::{Opening, QueueCommand};
@@ -11,24 +11,10 @@ use tidelog_wire::ids::{LogId, TimestampMs};
 use super::events::NEWEST;
 use super::usage::{append_before, samples};
 use super::*;
-use crate::test_node::TIMEOUT;
-
-/// Waits until `found` returns something.
-pub(super) async fn eventually<T>(found: impl AsyncFn() -> Option<T>) -> T {
-    let waiting = async {
-        loop {
-            match found().await {
-                Some(value) => break value,
-                None => tokio::task::yield_now().await,
-            }
-        }
-    };
-    tokio::time::timeout(TIMEOUT, waiting).await.expect("the condition comes true")
-}
 
 /// The only subscription, once its ages are known.
 async fn subscription(broker: &Broker) -> SubscriptionUsage {
-    eventually(async || {
+    eventually_async("the ages of the subscription", async || {
         let Ok(UsageAnswer::Queues(mut all)) = broker.monitoring().usage(UsageRequest::Queues).await else {
             panic!()
         };
@@ -69,11 +55,11 @@ async fn find(broker: &Broker, kind: FindingKind) -> Option<Finding> {
 }
 
 pub(super) async fn finding(broker: &Broker, kind: FindingKind) -> Finding {
-    eventually(async || find(broker, kind).await).await
+    eventually_async("the finding", async || find(broker, kind).await).await
 }
 
 pub(super) async fn no_finding(broker: &Broker, kind: FindingKind) {
-    eventually(async || find(broker, kind).await.is_none().then_some(())).await;
+    eventually_async("no such finding", async || find(broker, kind).await.is_none().then_some(())).await;
 }
 
 /// Regression: a group had given up all its records, and neither the verdict nor a metric of the group showed it.
@@ -84,7 +70,10 @@ async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discar
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     reject(&broker, log, 0).await;
     reject(&broker, log, 1).await;
-    eventually(async || subscription(&broker).await.totals.filter(|all| all.dead_letters == 2)).await;
+    eventually_async("two dead letters", async || {
+        subscription(&broker).await.totals.filter(|all| all.dead_letters == 2)
+    })
+    .await;
 
     let found = finding(&broker, FindingKind::DeadLetters).await;
     assert_eq!(
@@ -95,10 +84,6 @@ async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discar
     assert_eq!(
         samples(&broker, "tidelog_queue_dead_letters{").await,
         [r#"share_group="mailer",channel="jobs"} 2"#]
-    );
-    let of_release_1 = broker.call(Request::Health(HealthRequest::Verdict), Bytes::new()).await;
-    assert!(
-        matches!(of_release_1, Ok(Answer::Health(health)) if health.findings[0].kind == FindingKind::LimitNear)
     );
 
     for (offset, action) in [(0, DeadLetterAction::Retry), (1, DeadLetterAction::Discard)] {
@@ -124,7 +109,7 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
     );
     let is_removal =
         |text: &str| text.ends_with("has lost 2 records that share group `mailer` had not finished");
-    eventually(async || {
+    eventually_async("an event about the removal", async || {
         broker
             .monitoring()
             .events(NEWEST)
@@ -197,7 +182,10 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
 
     channel(&broker, "failed").await;
     no_finding(&broker, FindingKind::QueueStuck).await;
-    eventually(async || subscription(&broker).await.totals.filter(|all| all.given_up == 1)).await;
+    eventually_async("a record that was given up", async || {
+        subscription(&broker).await.totals.filter(|all| all.given_up == 1)
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
 use super::*;
-use crate::test_node::{TIMEOUT, acl, begin_transaction, change_access};
+use crate::test_node::{TIMEOUT, acl, begin_transaction, change_access, once_ready};
 use AcknowledgeType::{Accept, Reject, Renew};
 
 const NAME: &str = "mail";
@@ -134,20 +134,20 @@ impl Jobs {
     }
 
     async fn until(&self, holds: impl Fn(&QueueInfo) -> bool) -> QueueInfo {
-        let (handle, deadline) = (self.node.handle(), self.broker.effects().after(TIMEOUT));
-        loop {
+        let handle = self.node.handle();
+        eventually_async("a state of the queue", async || {
             let catalogue = handle.catalogue();
             let queue = catalogue.share_groups().of_channel("jobs").next().unwrap();
             let key = tidelog_state::queues::QueueKey { log: self.log, queue };
             let info = self.broker.queues().queue_state(&handle, &catalogue, key, GROUP).unwrap().info;
-            if holds(&info) {
-                let queues = handle.readers().queues(GROUP).unwrap();
-                assert!(queues.read(|queues| queues.all().get(&key).is_none_or(|queue| queue.is_balanced())));
-                return info;
+            if !holds(&info) {
+                return Err(format!("{info:?}"));
             }
-            assert!(!self.broker.effects().has_passed(deadline), "{info:?}");
-            self.broker.effects().sleep(Duration::from_millis(5)).await;
-        }
+            let queues = handle.readers().queues(GROUP).unwrap();
+            assert!(queues.read(|queues| queues.all().get(&key).is_none_or(|queue| queue.is_balanced())));
+            Ok(info)
+        })
+        .await
     }
 
     async fn letters(&self, log: LogId) -> Vec<(Option<Bytes>, BTreeMap<String, String>)> {
@@ -501,10 +501,7 @@ async fn a_group_without_queues_exists_until_it_is_deleted() {
     let jobs = Jobs::start(&[]).await;
     let queues = jobs.broker.queues();
     for (channel, listed) in [(Some("jobs"), 1), (None, 0)] {
-        while let Err(error) = queues.delete(NAME, channel).await {
-            assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
-            jobs.broker.effects().sleep(Duration::from_millis(50)).await;
-        }
+        once_ready(async || queues.delete(NAME, channel).await).await.unwrap();
         assert_eq!((queues.coordinated().unwrap().len(), queues.exists(NAME)), (listed, listed == 1));
     }
 }
@@ -563,9 +560,7 @@ async fn only_logs_that_exist_at_the_subscription_begin_at_their_end() {
         jobs.broker.queues().delete(NAME, None).await.is_err(),
         "a new coordinator does not know the members"
     );
-    while jobs.broker.queues().delete(NAME, None).await.is_err() {
-        jobs.broker.effects().sleep(Duration::from_millis(50)).await;
-    }
+    once_ready(async || jobs.broker.queues().delete(NAME, None).await).await.unwrap();
     jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
     assert!(jobs.is_empty().await);
 

@@ -41,13 +41,12 @@ async fn commit(broker: &Broker, name: &str, log: LogId, offset: u64) {
 
 /// The lag of `billing` in records and in whole hours.
 async fn lag(broker: &Broker) -> (u64, u64) {
-    loop {
+    // On a busy machine the answer may come before the read of the age.
+    eventually_async("the age of the lag", async || {
         let lag = detail(broker, "billing").await.unwrap().unwrap().lag;
-        // On a busy machine the answer may come before the read of the age.
-        if let Some((records, seconds)) = lag.records.zip(lag.seconds) {
-            return (records, seconds / 3_600);
-        }
-    }
+        lag.records.zip(lag.seconds.map(|seconds| seconds / 3_600))
+    })
+    .await
 }
 
 /// Appends two records, as if that had happened some hours ago.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tidelog_testkit::eventually_async;
 use tokio::time::{Instant, timeout};
 
 use super::fake::LOG;
@@ -37,10 +38,7 @@ async fn a_batch_that_is_answered_late_is_sent_once() {
     });
     let deliveries = send(&producer, &values(0..40)).await;
     // The producer asks all three nodes for the leader, again and again.
-    let mut pace = tokio::time::interval(Duration::from_millis(10));
-    while cluster.with(|state| state.looked) < looked + 9 {
-        pace.tick().await;
-    }
+    eventually_async("three rounds", async || cluster.with(|state| state.looked) >= looked + 9).await;
     cluster.with(|state| state.withheld.send_replace(false));
     all_delivered(deliveries).await;
     let summary = producer.close().await;
@@ -143,9 +141,7 @@ async fn an_answer_from_a_stopping_node_is_received() {
     let options = ConsumerOptions { max_wait: Duration::ZERO, ..ConsumerOptions::default() };
     let mut consumer = client.consumer(CHANNEL, 0, Start::Earliest, options).await.unwrap();
     let stopping = async {
-        while cluster.with(|state| state.fetched) == 0 {
-            tokio::task::yield_now().await;
-        }
+        eventually_async("a fetch", async || cluster.with(|state| state.fetched) > 0).await;
         cluster.with(|state| {
             state.finishing.send_replace(true);
             state.leader = 1;

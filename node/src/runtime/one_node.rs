@@ -25,7 +25,6 @@ pub(super) fn config(dir: &TempDir) -> NodeConfig {
     let mut tuning = NodeTuning::default();
     tuning.raft_log.prefill_bytes = 0;
     tuning.reserve_bytes = 1 << 20;
-    tuning.reserve_bytes = 1 << 20;
     NodeConfig {
         data_dir: dir.path().join("data"),
         raft_dir: None,

@@ -190,6 +190,7 @@ async fn an_old_copy_of_a_raft_log_is_detected_and_its_replicas_are_replaced() {
                     // Nodes that do not lead refuse the request.
                     node.transfer(group, Some(to), Duration::from_secs(5)).await.unwrap_or_default();
                 }
+                cluster.something_changes().await;
             }
         };
         assert!(timeout(TIMEOUT, leads_later).await.is_ok(), "group {group}: {}", cluster.seen());

@@ -17,6 +17,7 @@ use tidelog_node::runtime::{ArchiveConfig, Clock as _, WhenDiskFull};
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
+use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition};
 use tokio::time::timeout;
 
@@ -378,14 +379,10 @@ async fn the_start_of_another_log_removes_no_record() {
 
     archived.cluster.start(0).await;
     archived.cluster.ready().await;
-    let is_decided = async {
-        while archived.start_and_end(log).0 == Offset(0)
-            && !archive.stored_log(log).await.unwrap().starts.is_empty()
-        {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(TIMEOUT, is_decided).await.expect("the node looks at the object");
+    eventually_async("the node looks at the object", async || {
+        archived.start_and_end(log).0 > Offset(0) || archive.stored_log(log).await.unwrap().starts.is_empty()
+    })
+    .await;
     assert_eq!(
         (archived.start_and_end(log).0, archived.oldest_archived().await),
         (Offset(0), Some(Offset(0)))

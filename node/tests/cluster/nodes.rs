@@ -301,7 +301,6 @@ fn config(
             prefill_bytes: 0,
             ..EngineLogOptions::default()
         },
-        reserve_bytes: 1 << 20,
         // Checkpoints do not depend on how long a test takes.
         checkpoints: CheckpointPace { interval: Duration::from_secs(3_600), ..CheckpointPace::default() },
         apply: ParallelApply { threads: 3, bytes_min: 0 },

@@ -16,7 +16,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("consensus", &["engine", "tls", "wire"]),
     ("state", &["archive", "consensus", "engine", "messages", "tls", "wire"]),
     ("node", &["archive", "consensus", "engine", "messages", "state", "tls", "wire"]),
-    ("broker", &["archive", "consensus", "engine", "messages", "node", "state", "tls", "wire"]),
+    ("broker", &["archive", "consensus", "engine", "messages", "node", "state", "testkit", "tls", "wire"]),
     ("mirror", &["broker", "engine", "messages", "node", "state", "wire"]),
     ("operations", &["archive", "engine", "messages", "node", "state", "wire"]),
     (
@@ -76,7 +76,12 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["broker", "engine", "messages", "mirror", "node", "operations", "sim", "state", "wire"],
     ),
     ("testing/crash", &["archive", "consensus", "engine", "state", "wire"]),
-    ("testing/chaos", &["client", "engine", "messages", "pairs", "tls", "tools", "wire"]),
+    ("testing/testkit", &[]),
+    ("testing/harness", &["kafka-client", "messages", "testkit", "tls", "tools", "wire"]),
+    (
+        "testing/chaos",
+        &["client", "engine", "harness", "kafka-client", "messages", "pairs", "tls", "tools", "wire"],
+    ),
     ("testing/pairs", &[]),
     ("benches", &["client", "engine", "frontends", "messages", "tls", "tools", "wire"]),
     ("xtask", &[]),

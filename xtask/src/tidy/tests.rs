@@ -291,6 +291,17 @@ fn an_ignored_or_sleeping_test_is_found() {
 }
 
 #[test]
+fn a_test_that_yields_in_a_loop_is_found() {
+    let step = concat!("yield_", "now();");
+    for head in ["while !done() {", "let found = loop {", "while one()\n    && other()\n{"] {
+        let spinning = format!("{head}\n    if busy() {{\n        {step}\n    }}\n}}\n");
+        assert_only(&with("engine/tests/crash.rs", &spinning), "a test spins");
+    }
+    let once = format!("while let Some(task) = next() {{\n    start(task);\n}}\n{step}\n");
+    assert_eq!(with("engine/tests/crash.rs", &once), Vec::<String>::new());
+}
+
+#[test]
 fn the_index_is_generated_from_the_pages() {
     let mut tree = valid_tree();
     tree.insert("docs/errors/E0105.md", b"# E0105: full\n\n## Cause\n".to_vec());

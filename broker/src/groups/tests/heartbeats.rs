@@ -7,6 +7,7 @@ use tidelog_messages::kafka::{
     TopicPartitions,
 };
 use tidelog_messages::protocol::{AccessRequest, Answer, ConsumerRequest};
+use tidelog_testkit::eventually_async;
 
 use super::node::{CLIENT, NO_MEMBER, at, commit, committed, create, described, fetch, join, start};
 use crate::test_node::{LIMITS, acl, change_access};
@@ -156,12 +157,13 @@ async fn a_member_subscribes_to_a_pattern() {
     let mut epoch = joined.member_epoch;
     let mut found: BTreeMap<_, _> =
         partitions(&joined).into_iter().map(|topic| (topic.topic_id, topic.partitions)).collect();
-    while found.len() < 2 {
+    eventually_async("the member gets the new topic", async || {
         let heard = send(&broker, unchanged("a", epoch)).await;
         epoch = heard.member_epoch;
         found.extend(partitions(&heard).into_iter().map(|topic| (topic.topic_id, topic.partitions)));
-        tokio::task::yield_now().await;
-    }
+        found.len() >= 2
+    })
+    .await;
     assert!(found.values().all(|partitions| partitions == &[0, 1]));
     assert_eq!(describe(&broker).await.members[0].subscribed_topic_regex.as_deref(), Some("^orders(-new)?"));
 }
@@ -186,15 +188,16 @@ async fn a_pattern_selects_only_topics_that_the_member_may_read() {
     let mut heard = send(&alice, everything("alice")).await;
     assert_eq!((heard.error_code, partitions(&heard)), (ErrorCode::NONE, Vec::new()));
     allow("read", "channel:orders").await;
-    while partitions(&heard).is_empty() {
-        let next = unchanged("alice", heard.member_epoch);
-        heard = send(&alice, next).await;
-        tokio::task::yield_now().await;
-    }
+    eventually_async("alice gets partitions", async || {
+        heard = send(&alice, unchanged("alice", heard.member_epoch)).await;
+        !partitions(&heard).is_empty()
+    })
+    .await;
     // The group assigns partitions at most once in 200 ms.
-    while partitions(&send(&broker, everything("bob")).await).is_empty() {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("bob gets partitions", async || {
+        !partitions(&send(&broker, everything("bob")).await).is_empty()
+    })
+    .await;
     let topics = describe(&broker).await.members.into_iter().map(|member| {
         let assigned = member.target_assignment.topic_partitions.into_iter();
         assigned.map(|topic| (topic.topic_name, topic.partitions)).collect::<Vec<_>>()

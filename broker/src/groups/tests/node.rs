@@ -14,6 +14,7 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::{
     Answer, Commit, ConsumerGroupSummary, ConsumerPartitionInfo, ConsumerRequest, NewChannel,
 };
+use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::{Offset, RaftIndex};
 
 use crate::test_node::{GROUP, LIMITS, TestNode};
@@ -317,9 +318,10 @@ async fn a_stopping_node_releases_waiting_members() {
         let broker = Arc::clone(&broker);
         tokio::spawn(async move { join(&broker, "").await })
     };
-    while heartbeat(&broker, &first).await != ErrorCode::REBALANCE_IN_PROGRESS {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("a rebalance", async || {
+        heartbeat(&broker, &first).await == ErrorCode::REBALANCE_IN_PROGRESS
+    })
+    .await;
     broker.begin_stop();
     assert_eq!(waiting.await.unwrap().error_code, ErrorCode::NOT_COORDINATOR);
 }

@@ -3,7 +3,7 @@
 use tidelog_messages::protocol::FindingKind;
 
 use super::*;
-use crate::tests::queue_usage::{eventually, finding, no_finding};
+use crate::tests::queue_usage::{finding, no_finding};
 use crate::tests::usage::samples;
 
 const FILTER: &str = "share.filter";
@@ -36,16 +36,6 @@ impl Jobs {
 
     async fn until_unclaimed(&self, offset: u64) {
         self.until(|info| info.unclaimed == Some(Offset(offset))).await;
-    }
-}
-
-/// Repeats a request until the new coordinator knows the members.
-async fn once_ready<T>(jobs: &Jobs, request: impl AsyncFn() -> Result<T, BrokerError>) {
-    let deadline = jobs.broker.effects().after(TIMEOUT);
-    while let Err(error) = Box::pin(request()).await {
-        assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
-        assert!(!jobs.broker.effects().has_passed(deadline), "{error}");
-        jobs.broker.effects().sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -101,7 +91,7 @@ async fn only_a_group_that_has_finished_a_skipped_record_releases_it() {
     // None of these finishes offset 1, or brings offset 0 back.
     jobs.configure(&[(FILTER, "type=a,c")]).await.unwrap();
     jobs.work_as("late", "", 2).await;
-    once_ready(&jobs, async || jobs.broker.queues().delete("b", None).await).await;
+    once_ready(async || jobs.broker.queues().delete("b", None).await).await.unwrap();
     for group in [NAME, "late"] {
         Box::pin(jobs.broker.queues().reset(group, vec![(jobs.log, Offset(4))])).await.unwrap();
     }
@@ -114,7 +104,7 @@ async fn only_a_group_that_has_finished_a_skipped_record_releases_it() {
     jobs.until(|_| jobs.stored().filters.start().is_none()).await;
     no_finding(&jobs.broker, FindingKind::UnclaimedRecords).await;
     let counted = r#"tidelog_queue_skipped_records{share_group="c",channel="jobs"} "#;
-    eventually(async || (samples(&jobs.broker, counted).await == ["2"]).then_some(())).await;
+    eventually_async("the metric", async || samples(&jobs.broker, counted).await == ["2"]).await;
 }
 
 /// Regression: nothing held a skipped record after its group was reset to an earlier offset and back. The same happened when
@@ -126,13 +116,14 @@ async fn an_unclaimed_record_outlasts_resets_and_the_deletion_of_its_group() {
     jobs.work_as(NAME, "type=a", 0).await;
     jobs.until_unclaimed(1).await;
     for offset in [0, 3] {
-        once_ready(&jobs, async || jobs.broker.queues().reset(NAME, vec![(jobs.log, Offset(offset))]).await)
-            .await;
+        once_ready(async || jobs.broker.queues().reset(NAME, vec![(jobs.log, Offset(offset))]).await)
+            .await
+            .unwrap();
     }
     jobs.until_unclaimed(1).await;
 
     jobs.work_as("late", "", 2).await;
-    once_ready(&jobs, async || jobs.broker.queues().delete(NAME, None).await).await;
+    once_ready(async || jobs.broker.queues().delete(NAME, None).await).await.unwrap();
     jobs.until_unclaimed(1).await;
     jobs.work_as("c", "type=c", 1).await;
     jobs.until(|_| jobs.stored().filters.start().is_none()).await;

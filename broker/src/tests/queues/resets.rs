@@ -19,11 +19,7 @@ async fn a_reset_that_fails_after_its_first_queue_says_so() {
     jobs.log = second;
     jobs.append_plain(1).await;
     // A new coordinator does not know the members for a moment.
-    let deadline = broker.effects().after(TIMEOUT);
-    while let Err(error) = Box::pin(broker.queues().reset(NAME, Vec::new())).await {
-        assert!(!broker.effects().has_passed(deadline), "{error}");
-        broker.effects().sleep(Duration::from_millis(50)).await;
-    }
+    once_ready(async || broker.queues().reset(NAME, Vec::new()).await).await.unwrap();
 
     // The reset advances only while the test polls it.
     let mut reset = Box::pin(broker.queues().reset(NAME, vec![(first, Offset(1)), (second, Offset(1))]));

@@ -143,13 +143,8 @@ async fn a_reset_that_forgets_dead_letters_needs_the_permission_to_discard_them(
     jobs.append_plain(1).await;
     jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
-    let reset = async |to: u64| loop {
-        match eve.queues().reset(NAME, vec![(jobs.log, Offset(to))]).await {
-            Err(BrokerError::NotReady { .. }) => {
-                jobs.broker.effects().sleep(Duration::from_millis(50)).await;
-            }
-            result => break result,
-        }
+    let reset = async |to: u64| {
+        once_ready(async || eve.queues().reset(NAME, vec![(jobs.log, Offset(to))]).await).await
     };
 
     assert!(matches!(reset(0).await, Err(BrokerError::Denied { .. })));

@@ -131,7 +131,7 @@ async fn a_late_dial_leaves_the_connection_in_use_and_does_not_delay_the_next_di
         ..config(credentials(&authority, 0), hello(0, 1), zero_at)
     };
     let mut zero = start_config(slow, Arc::new(NoBulk));
-    until("node 0 dials", || name.0.receiver_count() > 0).await;
+    eventually_async("node 0 dials", async || name.0.receiver_count() > 0).await;
     let mut one = start_at(&authority, 1, one_at, BTreeMap::new(), Arc::new(SystemResolver));
     one.transport.know(remembers(0, zero_at.into()));
     assert_eq!((zero.up().await, one.up().await), (hello(1, 1), hello(0, 1)));
@@ -142,7 +142,7 @@ async fn a_late_dial_leaves_the_connection_in_use_and_does_not_delay_the_next_di
         acceptor.endpoint.stats().accepted_handshakes > 0
             && acceptor.handshake_slots.available_permits() == HANDSHAKES_MAX
     };
-    until("the late dial has ended", has_ended).await;
+    eventually_async("the late dial has ended", async || has_ended()).await;
     for metrics in [zero.transport.metrics(), one.transport.metrics()] {
         assert_eq!((metrics.replaced.get(), metrics.handshakes_failed.get()), (0, 0));
     }

@@ -130,9 +130,10 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
         stalled.push(one.transport.shared.fetch(NodeId(0), (64 * MIB).to_string().into(), 0).await.unwrap());
     }
     // Each stream is full after the server has sent one window of data.
-    while zero.transport.metrics().bulk_bytes_sent.get() < 3 * (MIB - 128 * 1024) {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("three full streams", async || {
+        zero.transport.metrics().bulk_bytes_sent.get() >= 3 * (MIB - 128 * 1024)
+    })
+    .await;
     let large = Bytes::from(vec![7; 1 << 20]);
     for number in 0..20_u32 {
         for lane in [Lane::Append, Lane::Control] {
@@ -148,16 +149,13 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
     let fourth = one.transport.shared.fetch(NodeId(0), request.clone(), 0);
     assert!(timeout(Duration::from_millis(50), fourth).await.is_err());
     stalled.clear();
-    loop {
-        match one.transport.shared.fetch(NodeId(0), request.clone(), 0).await {
-            Ok(mut reader) => {
-                read_all(&mut reader).await.unwrap();
-                return;
-            }
-            // The server has not noticed yet that the other transfers were cancelled.
-            Err(busy) => assert!(busy.to_string().contains("too many open bulk transfers"), "{busy}"),
-        }
-    }
+    let mut reader = eventually_async("the server notices the cancelled transfers", async || {
+        let fetched = one.transport.shared.fetch(NodeId(0), request.clone(), 0).await;
+        fetched
+            .inspect_err(|busy| assert!(busy.to_string().contains("too many open bulk transfers"), "{busy}"))
+    })
+    .await;
+    read_all(&mut reader).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,7 +21,7 @@ fn directory(index: u64, members: &[(u64, SocketAddr)], named: bool) -> Director
 /// Waits until `node` is connected to `peer` as a member, or as a guest.
 async fn stands(node: &TestNode, peer: u64, member: bool) {
     let reached = || node.transport.reachable();
-    until("the standing that was asked for", || {
+    eventually_async("the standing that was asked for", async || {
         reached().iter().any(|(hello, is)| hello.node == NodeId(peer) && *is == member)
     })
     .await;
@@ -42,7 +42,7 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
     };
     stands(&zero, 9, false).await;
     // Each node records the connection by itself.
-    until("the guest is connected", || !nine.transport.reachable().is_empty()).await;
+    eventually_async("the guest is connected", async || !nine.transport.reachable().is_empty()).await;
     assert_eq!(nine.transport.ask(NodeId(0), Bytes::from_static(b"who leads?")).await.unwrap(), "who leads?");
     let fetched =
         nine.transport.shared.fetch(NodeId(0), Bytes::from_static(b"1"), 0).await.unwrap_err().to_string();
@@ -52,7 +52,10 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
         Err(Dropped::Guest)
     );
     nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"vote for me").into()).unwrap();
-    until("both messages are dropped", || zero.transport.metrics().dropped_guest().get() >= 2).await;
+    eventually_async("both messages are dropped", async || {
+        zero.transport.metrics().dropped_guest().get() >= 2
+    })
+    .await;
     assert!(zero.events.try_recv().is_err(), "nothing of a guest is told");
 
     zero.transport.know(directory(11, &[(0, zero_at), (9, nine_at)], true));
@@ -100,17 +103,13 @@ async fn nodes_with_different_cluster_origins_do_not_connect_and_report_both() {
     one.transport.introduce_anew();
     while !matches!(zero.next().await, Event::Down(NodeId(1), _)) {}
     let address = one.transport.shared.endpoint.local_addr().unwrap();
-    let dialled = async {
-        loop {
-            let target = Arc::new(resolve::DialTarget::new(address.into()));
-            let dialled = handshake::dial(&zero.transport.shared, NodeId(1), &[target]).await;
-            let text = dialled.err().map(|error| error.to_string()).unwrap_or_default();
-            if text.contains("E1321") {
-                return text;
-            }
-        }
-    };
-    let text = timeout(TIMEOUT, dialled).await.unwrap();
+    let text = eventually_async("a refusal because of the origin", async || {
+        let target = Arc::new(resolve::DialTarget::new(address.into()));
+        let dialled = handshake::dial(&zero.transport.shared, NodeId(1), &[target]).await;
+        let text = dialled.err().map(|error| error.to_string()).unwrap_or_default();
+        if text.contains("E1321") { Ok(text) } else { Err(text) }
+    })
+    .await;
     assert!(text.contains(&ours.to_string()) && text.contains(&theirs.to_string()), "{text}");
     assert_eq!(zero.transport.connected(), []);
 }

@@ -59,7 +59,7 @@ fn introduction(hello: Identity) -> HelloFrame {
 async fn connected(authority: &Authority, address: SocketAddr, hello: Identity) -> HostilePeer {
     let peer = HostilePeer::dial(&credentials(authority, hello.node.get()), address).await.unwrap();
     let answer = peer.hello(hello).await.unwrap();
-    assert_eq!((answer.versions, answer.hello), ((1, 1), super::hello(0, 1)));
+    assert_eq!((answer.versions, answer.hello), (VERSIONS, super::hello(0, 1)));
     peer
 }
 
@@ -105,7 +105,8 @@ async fn a_node_must_be_who_its_certificate_says() {
     let refusal = twin.hello(hello(0, 2)).await.unwrap_err().to_string();
     assert!(refusal.contains("E1322"), "{refusal}");
     assert_eq!(node.transport.connected(), []);
-    until("both are counted", || node.transport.metrics().handshakes_failed.get() >= 2).await;
+    eventually_async("both are counted", async || node.transport.metrics().handshakes_failed.get() >= 2)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,10 +116,28 @@ async fn a_hello_of_no_common_version_or_of_garbage_is_refused() {
     let newer = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let frame = HelloFrame { versions: (7, 9), ..introduction(hello(1, 1)) };
     let refusal = newer.say(&frame.encode()).await.unwrap_err().to_string();
-    assert!(refusal.contains("E1304") && refusal.contains("(7, 9)"), "{refusal}");
+    assert!(
+        refusal.contains("E1304") && refusal.contains("7 to 9") && refusal.contains("upgrade node 0"),
+        "{refusal}"
+    );
     let garbage = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let refusal = garbage.say(&[0xff; HELLO_LEN]).await.unwrap_err().to_string();
     assert!(refusal.contains("no hello"), "{refusal}");
+}
+
+/// Releases 0.1 and 0.2 log the reason with which a peer has closed the connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_of_version_1_is_refused_and_told_to_upgrade() {
+    let authority = Authority::create(CLUSTER).unwrap();
+    let (node, address) = lonely(&authority, long_timeouts());
+    let older = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
+    let frame = HelloFrame { versions: (1, 1), ..introduction(hello(1, 1)) };
+    older.say(&frame.encode()).await.unwrap_err();
+    let refusal = older.closed().await;
+    let expected =
+        "E1304 node 1 supports versions 1 to 1 of the peer protocol, node 0 supports 2 to 2: upgrade node 1";
+    assert!(refusal.contains(expected), "{refusal}");
+    assert_eq!(node.transport.connected(), []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,16 +171,14 @@ async fn a_silent_connection_is_closed_after_the_handshake_timeout() {
     let authority = Authority::create(CLUSTER).unwrap();
     let tuning = TransportTuning { handshake: Duration::from_millis(300), ..long_timeouts() };
     let (node, address) = lonely(&authority, tuning);
-    let mute = loop {
-        // On a busy machine TLS alone may take longer than the timeout.
-        match HostilePeer::dial(&credentials(&authority, 1), address).await {
-            Ok(peer) => break peer,
-            Err(refusal) => assert!(!refusal.to_string().is_empty()),
-        }
-    };
+    // On a busy machine TLS alone may take longer than the timeout.
+    let mute = eventually_async("a connection", async || {
+        HostilePeer::dial(&credentials(&authority, 1), address).await
+    })
+    .await;
     mute.closed().await;
     assert_eq!(node.transport.connected(), []);
-    until("it is counted", || node.transport.metrics().handshakes_failed.get() > 0).await;
+    eventually_async("it is counted", async || node.transport.metrics().handshakes_failed.get() > 0).await;
 }
 
 /// Errors after a valid hello, and the code that the peer gets.
@@ -256,16 +273,11 @@ async fn a_silent_peer_is_disconnected_after_the_idle_timeout() {
     // A separate runtime that stops polling. To the node this looks like a machine without power.
     let silent = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let peer = runtime.block_on(async {
-            loop {
-                // On a busy machine the handshake alone may take longer than the timeout.
-                if let Ok(peer) = HostilePeer::dial(&credentials, address).await
-                    && peer.hello(hello(1, 1)).await.is_ok()
-                {
-                    break peer;
-                }
-            }
-        });
+        // On a busy machine the handshake alone may take longer than the timeout.
+        let peer = runtime.block_on(eventually_async("a handshake", async || {
+            let peer = HostilePeer::dial(&credentials, address).await.ok()?;
+            peer.hello(hello(1, 1)).await.is_ok().then_some(peer)
+        }));
         receiver.recv().unwrap();
         drop(peer);
     });

@@ -1,6 +1,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
+use tidelog_testkit::eventually;
 use tidelog_wire::ids::{Generation, Partition};
 
 use super::*;
@@ -16,9 +17,7 @@ fn succeed(group: &mut Group<'_>) -> usize {
 
 /// Waits until `count` requests have joined behind the leader.
 fn wait_for(queue: &Queue, count: usize) {
-    while locked(&queue.waiting).pending.len() < count {
-        thread::yield_now();
-    }
+    eventually("the requests wait", || locked(&queue.waiting).pending.len() >= count);
 }
 
 /// Requests that arrive while a group is being committed form the next group: five threads share

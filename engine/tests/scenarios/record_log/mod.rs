@@ -14,6 +14,7 @@ use tidelog_engine::embedded::{EmbeddedError, Engine};
 use tidelog_engine::log::AppendError;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
 use tidelog_engine::{Codec, Error, Log, NewRecord, Retention};
+use tidelog_testkit::eventually;
 
 use crate::concurrency::watched_embedded;
 use crate::world::{LOG, data, embedded_engine, formatted, options};
@@ -159,9 +160,7 @@ fn syncs_of_sixteen_threads() -> usize {
     let appending = Arc::new(AtomicUsize::new(0));
     let others = Arc::clone(&appending);
     *moments.after_sync.lock().unwrap() = Some(Box::new(move || {
-        while others.load(Ordering::SeqCst) < 16 {
-            std::thread::yield_now();
-        }
+        eventually("all threads append", || others.load(Ordering::SeqCst) >= 16);
         // Each of them has only a short way to the queue from there.
         for _ in 0..10_000 {
             std::thread::yield_now();

@@ -11,6 +11,7 @@ use tidelog_engine::embedded::ids::{LogId, Partition, TimestampMs};
 use tidelog_engine::log::ReadError;
 use tidelog_engine::storage::Position;
 use tidelog_engine::{Error, Log, Retention};
+use tidelog_testkit::eventually;
 
 use super::{open, open_in, values};
 use crate::concurrency::watched_embedded;
@@ -51,9 +52,7 @@ fn followers_end_when_the_log_is_dropped() {
         })
         .collect();
     let mut late = log.follow(0);
-    while waiting.load(Ordering::SeqCst) < 4 {
-        std::thread::yield_now();
-    }
+    eventually("all followers have started", || waiting.load(Ordering::SeqCst) >= 4);
     drop(log);
     assert!(followers.into_iter().all(|follower| follower.join().unwrap()));
     assert!(matches!(late.try_next(), Err(Error::Closed)));
@@ -103,7 +102,8 @@ fn a_log_can_be_opened_again_at_once_although_a_follower_reads() {
     }));
     let mut records = log.follow(0);
     let follower = std::thread::spawn(move || records.next().unwrap().unwrap().offset);
-    while reading.load(Ordering::SeqCst) == 0 {
+    // A pause would miss the moment.
+    while reading.load(Ordering::SeqCst) == 0 && !follower.is_finished() {
         std::thread::yield_now();
     }
     drop(log);

@@ -1,8 +1,9 @@
 //! Share groups in the API and in the console.
 
-use tidelog_broker::test_node::{TIMEOUT, batch_of};
+use tidelog_broker::test_node::batch_of;
 use tidelog_broker::{ResponseBudget, Worker};
 use tidelog_messages::protocol::{AcknowledgeType, Acknowledgement, FailureReport, TakeRequest};
+use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::console::{HOSTILE, create, submit};
@@ -131,20 +132,11 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
         };
         queues.acknowledge("mailer", &worker, log, vec![reject], Some(report)).await.unwrap();
     }
-    let written = async {
-        while queues
-            .describe("mailer")
-            .await
-            .unwrap()
-            .unwrap()
-            .queues
-            .iter()
-            .any(|queue| queue.dead_letters < 2)
-        {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, written).await.expect("the letters are written");
+    eventually_async("the letters are written", async || {
+        let group = queues.describe("mailer").await.unwrap().unwrap();
+        group.queues.iter().all(|queue| queue.dead_letters >= 2)
+    })
+    .await;
     logs
 }
 

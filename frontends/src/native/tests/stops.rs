@@ -1,5 +1,6 @@
 //! Responses during a stop.
 
+use tidelog_testkit::eventually_async;
 use tokio::net::UdpSocket;
 
 use super::limits::filled;
@@ -47,9 +48,7 @@ async fn a_slow_client_gets_all_of_a_large_answer_from_a_stopping_node() {
     held.send_replace(true);
     let answered = served.broker.counts().fetches.get() + 1;
     pipeline.send(5, &fetch(log, 0), &[]).await;
-    while served.broker.counts().fetches.get() < answered {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("the node answers", async || served.broker.counts().fetches.get() >= answered).await;
     // The node has written the response, and hardly any byte of it has arrived.
     let mut under_way = served.front_end.shared.under_way.subscribe();
     under_way.wait_for(|requests| *requests == 0).await.unwrap();

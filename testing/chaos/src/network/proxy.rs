@@ -134,6 +134,8 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_testkit::eventually_async;
+
     use super::super::rules::Rule;
     use super::*;
 
@@ -185,13 +187,7 @@ mod tests {
         proxy.rules().set(0, 1, Rule::CUT);
         first.send_to(b"lost", second_addresses.advertised).await.unwrap();
         // The proxy handles datagrams in order, so when the count is reached, it has handled both.
-        tokio::time::timeout(TIMEOUT, async {
-            while proxy.counts() != (0, 1) {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await
-        .expect("the dropped datagram");
+        eventually_async("the dropped datagram", async || proxy.counts() == (0, 1)).await;
         proxy.rules().set(0, 1, Rule { delay: Duration::from_millis(5), ..Rule::default() });
         first.send_to(b"late", second_addresses.advertised).await.unwrap();
         assert_eq!(receive(&second).await.0, b"late");

@@ -3,6 +3,7 @@ use std::sync::Mutex;
 use raft::eraftpb::Message;
 use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Lane};
 use tidelog_state::outcome::Outcome;
+use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::NodeId;
 
 use super::super::deferred::after;
@@ -60,9 +61,7 @@ async fn answers_leave_before_commit_notices() {
         Rest { apply: None, last: Some(Last { writer: None, notices: vec![notice], peers }) },
     );
     answered.await.unwrap();
-    while order.0.lock().unwrap().len() < 2 {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("the answer and the notice", async || order.0.lock().unwrap().len() >= 2).await;
     assert_eq!(*order.0.lock().unwrap(), ["answer", "notice"]);
 }
 

@@ -1,13 +1,12 @@
 //! Two groups, and two threads of the operating system.
 
-use tidelog_engine::directory::SystemClock;
 use tidelog_state::checkpoint::genesis_checkpoint;
 use tidelog_state::logs::OpenLog;
+use tidelog_testkit::eventually;
 use tidelog_wire::ids::{Generation, Partition};
 
 use super::*;
 use crate::runtime::one_log::{batch, committed};
-use crate::runtime::one_node::TIMEOUT;
 
 const OTHER: GroupId = GroupId(2);
 const OTHER_LOG: LogId = LogId { generation: Generation(2), partition: Partition(0) };
@@ -60,16 +59,14 @@ fn two_groups_are_applied_at_the_same_time() {
         })
     };
     let mut inputs = Vec::from([(GROUP, LOG), (OTHER, OTHER_LOG)].map(task));
-    let (thread, clock) = (&mut world.thread, SystemClock::default());
+    let thread = &mut world.thread;
     let [one, other] = [GROUP, OTHER].map(|group| readers.queues(group).unwrap());
     std::thread::scope(move |scope| {
         let both_append = move || {
             let applying = scope.spawn(move || thread.work(&mut inputs));
-            let deadline = clock.now() + TIMEOUT;
-            while [LOG, OTHER_LOG].iter().any(|log| readers.reader(*log).unwrap().end() < Offset(2)) {
-                assert!(clock.now() < deadline, "one group waits for the other");
-                std::thread::yield_now();
-            }
+            eventually("no group waits for the other", || {
+                [LOG, OTHER_LOG].iter().all(|log| readers.reader(*log).unwrap().end() >= Offset(2))
+            });
             assert!(!applying.is_finished());
         };
         one.read(|_| other.read(|_| both_append()));
