@@ -14,7 +14,7 @@ mod operations;
 mod releases;
 
 use cluster::{
-    Cluster, flights, high_watermark, leader_of, number, output, replicas_agree, split_lines, tidelog,
+    Cluster, Tuning, flights, high_watermark, leader_of, number, output, replicas_agree, split_lines, tidelog,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -25,7 +25,7 @@ use serde_json::Value;
 /// offset of the new one.
 #[test]
 fn a_stream_survives_a_paused_and_a_killed_leader() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     let input = flights();
     let (first, rest) = split_lines(&input, 700);
     let (second, third) = split_lines(rest, 700);
@@ -76,10 +76,10 @@ fn a_stream_survives_a_paused_and_a_killed_leader() {
 }
 
 /// All nodes are killed during a stream. `up` starts them again, and every acknowledged record is
-/// there.
+/// there. These nodes have the files and timeouts of a user.
 #[test]
 fn acknowledged_records_survive_the_death_of_all_nodes() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Defaults);
     let input = flights();
     let (before, after) = split_lines(&input, 700);
     cluster.create("flights", &[]);
@@ -112,7 +112,7 @@ fn acknowledged_records_survive_the_death_of_all_nodes() {
 fn a_node_that_was_down_for_long_catches_up_by_snapshot() {
     /// More than enough rounds until a leader has compacted its raft log.
     const ROUNDS_MAX: usize = 20;
-    let cluster = Cluster::configured("[checkpoint]\nbytes = \"64KiB\"\nseconds = 1\n");
+    let cluster = Cluster::configured(3, "[checkpoint]\nbytes = \"64KiB\"\nseconds = 1\n");
     cluster.create("flights", &["--segment-bytes", "256KiB"]);
     let input = flights().repeat(5);
     let rounds = (1..=ROUNDS_MAX).find(|round| {

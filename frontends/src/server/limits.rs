@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{CoreLimits, Ticks};
+use tidelog_consensus::raft_log::EngineLogOptions;
 use tidelog_node::runtime::{CheckpointPace, NodeTuning, ParallelApply, ScrubPace};
 use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_wire::lengths::narrow;
@@ -96,6 +97,8 @@ pub(super) fn tuning(settings: &Settings, memory: MemoryLimit) -> NodeTuning {
             threads: settings.apply_threads.map_or_else(apply_threads, narrow),
             ..fitted.apply
         },
+        raft_log: EngineLogOptions { prefill_bytes: settings.prefill_bytes, ..fitted.raft_log },
+        reserve_bytes: settings.reserve_bytes,
         apply_version_max: apply_version_max(settings),
         retention_pause: Duration::from_millis(settings.maintenance_interval_ms),
         scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),

@@ -1,21 +1,11 @@
 //! Kafka clients from other machines: several listeners, TLS, certificates and passwords, against a
 //! real `tidelogd` process.
 
-#![cfg(test)]
-#![expect(clippy::disallowed_methods, reason = "tests read and write the files of the processes they start")]
-
-#[expect(dead_code, reason = "the other test programs use the rest")]
-mod cluster;
-mod kafka_client;
-
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use cluster::{Node, Ports, TIMEOUT, get, until};
-use kafka_client::share::{GROUP, Member};
-use kafka_client::{Client, ask};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -32,6 +22,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::cluster::{self, Node, Ports, TIMEOUT, eventually_async, get};
+use crate::kafka_client::share::{GROUP, Member};
+use crate::kafka_client::{Client, ask};
+
 /// The host in the certificate of the node.
 const HOST: &str = "kafka.example.com";
 /// The first byte of a TLS alert.
@@ -39,9 +33,9 @@ const TLS_ALERT: u8 = 21;
 
 /// A node with a listener of each kind.
 struct Scene {
+    node: Node,
     folder: tempfile::TempDir,
     authority: HostAuthority,
-    node: Node,
     ports: Ports,
 }
 
@@ -70,8 +64,6 @@ impl Scene {
         let flags: Vec<&str> =
             flags.iter().flat_map(|(flag, value)| [*flag, value]).chain(more.iter().copied()).collect();
         let node = Node::start(&folder.path().join("data"), &flags).await;
-        let node = node.unwrap_or_else(|log| panic!("{log}"));
-        node.ready().await;
         Self { folder, authority, node, ports }
     }
 
@@ -126,7 +118,7 @@ impl Scene {
     /// Waits until a counter has this value.
     async fn counted(&self, name: &str, value: u64) {
         let line = format!("\n{name} {value}\n");
-        until(&line, || async { self.metrics().await.contains(&line).then_some(()) }).await;
+        eventually_async(&line, || async { self.metrics().await.contains(&line).then_some(()) }).await;
     }
 }
 
@@ -228,11 +220,11 @@ async fn a_new_certificate_needs_no_restart() {
     let mut client = Client::over(old);
     write_pair(scene.folder.path(), &scene.authority, "new.example.com");
     scene.node.signal(Signal::HUP);
-    until("the new certificate", || async {
+    eventually_async("the new certificate", || async {
         scene.dial(scene.certificate(), "new.example.com", Some(&alice)).await.ok()
     })
     .await;
-    until("a warning, because clients of another listener use the old name", || async {
+    eventually_async("a warning, because clients of another listener use the old name", || async {
         scene.node.logged().contains(&format!("does not name {HOST}")).then_some(())
     })
     .await;
@@ -272,11 +264,11 @@ async fn say(client: &mut Client, message: String) -> (ErrorCode, String) {
 async fn a_user_needs_the_password_and_permissions() {
     let scene = Scene::start().await;
     let data = scene.folder.path().join("data");
-    let mut admin = cluster::Client::connect(scene.node.native, NodeId(0), &data, "tls").await;
+    let mut admin = cluster::Client::connect(scene.node.native, NodeId(0), &data).await;
     let keys = Box::new(user_keys(admin.metadata().await.cluster, "alice", "sesame"));
     let set = AccessRequest::SetUser { name: "alice".to_owned(), keys };
-    until("a new user", || async {
-        let mut admin = cluster::Client::connect(scene.node.native, NodeId(0), &data, "tls").await;
+    eventually_async("a new user", || async {
+        let mut admin = cluster::Client::connect(scene.node.native, NodeId(0), &data).await;
         admin.ask(protocol::Request::Access(set.clone()), &[]).await.0.ok()
     })
     .await;
@@ -366,7 +358,7 @@ async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
     let scene = Scene::start().await;
     let mut admin = Client::connect(scene.inside()).await;
     let data = scene.folder.path().join("data");
-    let mut native = cluster::Client::connect(scene.node.native, NodeId(0), &data, "tls").await;
+    let mut native = cluster::Client::connect(scene.node.native, NodeId(0), &data).await;
     let log = native.create("orders").await.unwrap();
     let mut holder =
         Member { client: Client::connect(scene.inside()).await, id: "a", topic: ChannelUuid::default() };

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidelog_tls::HostAuthority;
 use tidelog_wire::ids::TimestampMs;
 
-use crate::cluster::{Cluster, Node, get, http, until};
+use crate::cluster::{Cluster, Node, Tuning, eventually_async, get, http};
 
 /// Returns the status and the JSON of the answer.
 async fn send(address: SocketAddr, method: &str, path: &str, body: &Value) -> (u16, Value) {
@@ -21,14 +21,14 @@ async fn send(address: SocketAddr, method: &str, path: &str, body: &Value) -> (u
 async fn done(address: SocketAddr, method: &str, path: &str, body: Value) -> Value {
     let answered =
         || async { Some(send(address, method, path, &body).await).filter(|(status, _)| *status != 503) };
-    let (status, answer) = until(path, answered).await;
+    let (status, answer) = eventually_async(path, answered).await;
     assert!(status < 300, "{method} {path}: {status} {answer}");
     answer
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_serves_the_whole_cluster_and_a_dead_replica_is_never_equal() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start(3, Tuning::Steady, &[]).await;
     let log = cluster.create("orders").await;
     let addresses: Vec<SocketAddr> = cluster.nodes.values().map(|node| node.admin).collect();
     for (number, address) in addresses.iter().copied().enumerate() {
@@ -47,7 +47,7 @@ async fn each_node_serves_the_whole_cluster_and_a_dead_replica_is_never_equal() 
         done(addresses[0], "GET", "/v1/channels/orders/replicas", Value::Null).await["partitions"][0].clone()
     };
     let is_equal = |found: &Value| found["chains"] == "equal" && found["offset"] == 3;
-    until("equal chains", || async { Some(compared().await).filter(is_equal) }).await;
+    eventually_async("equal chains", || async { Some(compared().await).filter(is_equal) }).await;
 
     cluster.nodes.remove(&2).unwrap().kill().await;
     let found = compared().await;
@@ -68,8 +68,7 @@ async fn a_node_with_tls_registers_an_https_address_renews_its_certificate_and_h
     issue("127.0.0.1");
     let tls = ["--admin-tls-cert", cert.to_str().unwrap(), "--admin-tls-key", key.to_str().unwrap()];
     let ports = ["--base-port", "0", "--listen-metrics", "127.0.0.1:0"];
-    let node = Node::start(&data, &[tls, ports].concat()).await.unwrap();
-    node.ready().await;
+    let node = Node::start(&data, &[tls, ports].concat()).await;
     assert_eq!(send(node.admin, "GET", "/v1/cluster", &Value::Null).await.1["code"], "E2261");
     let read = |name| std::fs::read_to_string(data.join(name)).unwrap();
     assert!(read("client.toml").contains(&format!("\"https://{}\"", node.admin)));
@@ -79,9 +78,9 @@ async fn a_node_with_tls_registers_an_https_address_renews_its_certificate_and_h
 
     issue("other.example");
     node.signal(Signal::HUP);
-    until("a warning", || async { node.logged().contains("E2264").then_some(()) }).await;
+    eventually_async("a warning", || async { node.logged().contains("E2264").then_some(()) }).await;
     let renewed = || async {
         get(probes, "/metrics").await?.1.contains("\ntidelog_certificate_renewals_total 1\n").then_some(())
     };
-    until("a renewal", renewed).await;
+    eventually_async("a renewal", renewed).await;
 }

@@ -23,7 +23,7 @@ pub(super) async fn create(
     topics: Vec<CreatableTopic>,
 ) -> Vec<CreatableTopicResult> {
     // Right after the start of a cluster, its nodes are still agreeing on their rules.
-    until("topics", || async {
+    eventually_async("topics", || async {
         let mut client = Client::connect(addresses[controller(addresses).await]).await;
         let request = CreateTopicsRequest { topics: topics.clone(), ..Default::default() };
         let created = ask!(client, 7, CreateTopics, request).topics;
@@ -169,12 +169,12 @@ const KAFKA_DEFAULTS: [(&str, &str, i8); 33] = [
 /// was created by use: with another number of partitions, and without compaction.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_is_created_with_all_settings_of_kafka_and_described_with_them() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let configs = KAFKA_DEFAULTS.map(|(name, value, _)| (name, value));
     let created = create(&addresses, vec![topic(TOPIC, 1, &configs)]).await.remove(0);
     assert_eq!((created.error_code, created.num_partitions), (ErrorCode::NONE, 1), "{created:?}");
 
-    let described = described(addresses[1], TOPIC).await;
+    let described = described(addresses[0], TOPIC).await;
     let own = described.iter().filter(|config| config.config_source == 1);
     let own = own.map(|config| (config.name.as_str(), config.value.as_deref().unwrap(), config.config_type));
     assert_eq!(own.collect::<Vec<_>>(), KAFKA_DEFAULTS);
@@ -188,7 +188,7 @@ async fn a_topic_is_created_with_all_settings_of_kafka_and_described_with_them()
 /// a name that they did not know, so the copy never got a new retention.
 #[tokio::test(flavor = "multi_thread")]
 async fn any_name_can_be_reset_together_with_a_change() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     create(&addresses, vec![topic(TOPIC, 1, &[("retention.ms", "1"), ("segment.bytes", "1000000")])]).await;
     let names = KAFKA_DEFAULTS.iter().map(|(name, ..)| *name).chain(["of.a.newer.kafka", "last.used.ms"]);
     let configs = names.map(|name| IncrementalAlterableConfig {
@@ -205,21 +205,20 @@ async fn any_name_can_be_reset_together_with_a_change() {
     let mut client = Client::connect(addresses[0]).await;
     let changed = ask!(client, 1, IncrementalAlterConfigs, request).responses.remove(0);
     assert_eq!(changed.error_code, ErrorCode::NONE, "{changed:?}");
-    assert_eq!(own_settings(addresses[1], TOPIC).await, texts(&[("retention.ms", "2592000000")]));
+    assert_eq!(own_settings(addresses[0], TOPIC).await, texts(&[("retention.ms", "2592000000")]));
     assert_eq!(alter(addresses[0], "of.a.newer.kafka", 0, "1").await.error_code, ErrorCode::INVALID_CONFIG);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_without_a_number_of_partitions_gets_the_configured_one() {
-    let cluster = Cluster::start_with(&["--kafka-default-partitions", "2"]).await;
-    let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
+    let (_cluster, addresses) = start_with(1, Tuning::Alone, &["--kafka-default-partitions", "2"]).await;
     assert_eq!(create(&addresses, vec![topic(TOPIC, -1, &[])]).await[0].num_partitions, 2);
     assert_eq!(leaders(addresses[0], "created-by-use").await.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_record_is_refused_as_an_invalid_timestamp() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     create(&addresses, vec![topic(TOPIC, 1, &[("message.timestamp.before.max.ms", "3600000")])]).await;
     let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
     let response = produced(client.ask(9, Request::Produce(produce(0, numbered(0..2), -1))).await);
@@ -241,7 +240,7 @@ async fn records_follow_the_settings_of_their_topic() {
     assert_eq!(refused, [0, 1]);
 
     assert_eq!(alter(addresses[1], "cleanup.policy", 0, "delete").await.error_code, ErrorCode::NONE);
-    let response = until("a batch without keys", || async {
+    let response = eventually_async("a batch without keys", || async {
         let mut client = Client::connect(leader).await;
         let response = produced(client.ask(9, Request::Produce(produce(0, numbered(0..2), -1))).await);
         (response.error_code == ErrorCode::NONE).then_some(response)
@@ -256,11 +255,9 @@ async fn records_follow_the_settings_of_their_topic() {
     assert_eq!(newest, response.log_append_time_ms);
 }
 
-/// The leaders must stay, so an election needs a longer silence than a busy machine causes.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_are_added_and_usable_at_once() {
-    let (_cluster, addresses) =
-        start_with(&["--raft-election-ticks-min", "60", "--raft-election-ticks-max", "90"]).await;
+    let (_cluster, addresses) = start().await;
     create(&addresses, vec![topic(TOPIC, 2, &[])]).await;
     let first = leaders(addresses[0], TOPIC).await[0];
     let mut producer = Client::connect(first).await;
@@ -281,7 +278,7 @@ async fn partitions_are_added_and_usable_at_once() {
     assert_eq!(grow(TOPIC, 7, None).await, ErrorCode::NONE);
 
     for from in &addresses {
-        let all = until("all partitions", || async {
+        let all = eventually_async("all partitions", || async {
             let all = leaders(*from, TOPIC).await;
             (all.len() == 7).then_some(all)
         })
@@ -303,7 +300,7 @@ async fn partitions_are_added_and_usable_at_once() {
 /// that it had itself, so producers waited for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_name_the_leaders_of_partitions_that_they_do_not_have() {
-    let (_cluster, addresses) = start_for_one_replica().await;
+    let (_cluster, addresses) = start_with(3, Tuning::Steady, &["--kafka-replicas-min", "1"]).await;
     let single = CreatableTopic { replication_factor: 1, ..topic(TOPIC, 3, &[]) };
     assert_eq!(create(&addresses, vec![single]).await[0].error_code, ErrorCode::NONE);
     let expected = leaders(addresses[0], TOPIC).await;
@@ -312,7 +309,7 @@ async fn nodes_name_the_leaders_of_partitions_that_they_do_not_have() {
         assert_eq!(leaders(*from, TOPIC).await, expected);
     }
     for (partition, leader) in (0..).zip(expected) {
-        until("the first leader of a new partition", || async {
+        eventually_async("the first leader of a new partition", || async {
             let mut client = Client::connect(leader).await;
             let request = Request::Produce(produce(partition, numbered(0..1), -1));
             (produced(client.ask(9, request).await).error_code == ErrorCode::NONE).then_some(())
@@ -323,7 +320,7 @@ async fn nodes_name_the_leaders_of_partitions_that_they_do_not_have() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_before_an_offset_are_deleted() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let leader = leaders(addresses[0], TOPIC).await[0];
     let mut client = Client::connect(leader).await;
     for range in [0..10, 10..20] {
@@ -423,7 +420,7 @@ async fn any_node_creates_topics_and_reports_the_result_of_each() {
 /// topic, and librdkafka reported that to the program.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_waits_for_an_election() {
-    let (mut cluster, addresses) = start().await;
+    let (mut cluster, addresses) = start_for_failovers().await;
     let controller = controller(&addresses).await;
     let [last, other] = [1, 2].map(|place| (controller + place) % addresses.len());
     leaders(addresses[last], TOPIC).await;

@@ -16,7 +16,7 @@ async fn try_metadata(client: &mut Client, request: MetadataRequest) -> Option<M
 
 /// Waits until a new connection to `address` gets these brokers.
 async fn until_brokers(address: SocketAddr, expected: &[i32]) {
-    until(&format!("the brokers {expected:?}"), || async {
+    eventually_async(&format!("the brokers {expected:?}"), || async {
         let found = try_metadata(&mut Client::connect(address).await, MetadataRequest::default()).await?;
         found.brokers.iter().map(|broker| broker.node_id).eq(expected.iter().copied()).then_some(())
     })
@@ -27,19 +27,20 @@ async fn until_brokers(address: SocketAddr, expected: &[i32]) {
 /// no other node, because this one answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_closes_its_connections_and_never_shortens_its_answers() {
-    let (cluster, addresses) = start().await;
+    let (cluster, addresses) = start_for_failovers().await;
     let (mut idle, mut asking) = (Client::connect(addresses[0]).await, Client::connect(addresses[0]).await);
     let signal_others = |signal| [1, 2].map(|node| cluster.nodes[&node].signal(signal));
     signal_others(Signal::STOP);
-    let deadline = Instant::now() + TIMEOUT;
     // The others may have created this topic.
     let request = || MetadataRequest { allow_auto_topic_creation: false, ..metadata_of("new") };
     let mut codes = Vec::new();
-    while let Some(found) = try_metadata(&mut asking, request()).await {
-        assert!(Instant::now() < deadline, "the node keeps the connection");
+    eventually_async("the node closes the connection", async || {
+        let Some(found) = try_metadata(&mut asking, request()).await else { return true };
         assert_eq!(found.brokers.len(), 3);
         codes.push(found.topics[0].error_code);
-    }
+        false
+    })
+    .await;
     // The first request may have been faster than the signals.
     assert!(codes.iter().skip(1).all(|code| *code == ErrorCode::LEADER_NOT_AVAILABLE), "{codes:?}");
     assert!(idle.receive(ApiKey::Metadata, 9).await.is_none());
@@ -53,7 +54,7 @@ async fn a_node_that_is_cut_off_closes_its_connections_and_never_shortens_its_an
 /// because it stayed in the list.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_no_broker_until_it_is_back() {
-    let (mut cluster, addresses) = start().await;
+    let (mut cluster, addresses) = start_for_failovers().await;
     cluster.nodes.remove(&2).unwrap().kill().await;
     until_brokers(addresses[0], &[0, 1]).await;
     let mut client = Client::connect(addresses[0]).await;
@@ -67,7 +68,7 @@ async fn a_dead_node_is_no_broker_until_it_is_back() {
 /// (`findings/kcat-rolling-restart.sh`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_lets_its_first_clients_wait_for_its_confirmation() {
-    let (mut cluster, addresses) = start().await;
+    let (mut cluster, addresses) = start_for_failovers().await;
     cluster.nodes.remove(&0).unwrap().kill().await;
     let signal_others = |cluster: &Cluster, signal| [1, 2].map(|node| cluster.nodes[&node].signal(signal));
     signal_others(&cluster, Signal::STOP);
@@ -85,9 +86,9 @@ async fn check_that_an_end_needs_a_quorum(
     request: impl Fn(i32, i64) -> Request,
     named: impl Fn(Response) -> (ErrorCode, i64),
 ) {
-    let cluster = Cluster::start_with(&["--limits-request-ms", "2000"]).await;
+    let cluster = Cluster::start(3, Tuning::Failovers, &["--limits-request-ms", "2000"]).await;
     // The leaders of a new cluster may still change.
-    let (leader, mut client, asked) = until("a leader that names its end", || async {
+    let (leader, mut client, asked) = eventually_async("a leader that names its end", || async {
         let leader = leaders(cluster.kafka(0), TOPIC).await[0];
         let mut client = Client::connect(leader).await;
         let appended = produced(client.ask(9, Request::Produce(produce(0, numbered(0..1), -1))).await);

@@ -29,8 +29,8 @@ async fn an_election_brings_the_preferred_leader_back_and_is_never_unclean() {
     let (cluster, addresses) = start().await;
     create(&addresses, vec![topic(TOPIC, 1, &[])]).await;
     let is_preferred = async |from| (elect(from, 0, 0).await == ErrorCode::ELECTION_NOT_NEEDED).then_some(());
-    until("the preferred leader", || is_preferred(addresses[0])).await;
-    let partition = until("a node that knows that it leads", || async {
+    eventually_async("the preferred leader", || is_preferred(addresses[0])).await;
+    let partition = eventually_async("a node that knows that it leads", || async {
         let leader = leaders(addresses[0], TOPIC).await[0];
         let node = (0..3).find(|node| cluster.kafka(*node) == leader)?;
         let found = cluster.client(node).await.metadata().await.channels.remove(0).partitions.remove(0);
@@ -40,7 +40,7 @@ async fn an_election_brings_the_preferred_leader_back_and_is_never_unclean() {
     let (group, preferred) = (partition.group, partition.leader.unwrap().get());
     let (to, third) = (NodeId((preferred + 1) % 3), cluster.kafka((preferred + 2) % 3));
     // The cluster may move the leader back by itself, before the election.
-    until("an election that moves the leader", || async {
+    eventually_async("an election that moves the leader", || async {
         let transfer = protocol::Request::TransferLeader { group, to };
         cluster.client(preferred).await.ask(transfer, &[]).await.0.ok()?;
         assert_eq!(elect(third, 1, 0).await, ErrorCode::POLICY_VIOLATION);
@@ -68,7 +68,7 @@ async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings()
             operation: 3,
             permission_type: 3,
         };
-        until("a new rule", || async {
+        eventually_async("a new rule", || async {
             let request = CreateAclsRequest { creations: vec![creation.clone()] };
             let found = ask!(Client::connect(*address).await, 3, CreateAcls, request);
             (found.results[0].error_code == ErrorCode::NONE).then_some(())
@@ -77,7 +77,7 @@ async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings()
         // The leader publishes its status a moment after it has answered.
         let has_grown =
             || async { quorum(*address).await.filter(|(found, _)| found.high_watermark > committed) };
-        let (found, nodes) = until("a quorum with the new rule", has_grown).await;
+        let (found, nodes) = eventually_async("a quorum with the new rule", has_grown).await;
         let voters: Vec<_> = found.current_voters.iter().map(|voter| voter.replica_id).collect();
         assert_eq!((voters, nodes.len()), (vec![0, 1, 2], 3));
         let complete =

@@ -2,8 +2,8 @@
 
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 
+use super::administration::{create, topic};
 use super::*;
-use crate::administration::{create, topic};
 
 /// A batch with one value of so many bytes.
 fn batch_with(value_bytes: usize) -> Bytes {
@@ -15,8 +15,7 @@ fn batch_with(value_bytes: usize) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_largest_batch() {
-    // On a busy machine, such a batch delays heartbeats.
-    let (cluster, addresses) = start_with(&["--limits-memory", "256MiB", "--raft-tick-ms", "100"]).await;
+    let (cluster, addresses) = start_with(3, Tuning::Steady, &["--limits-memory", "256MiB"]).await;
     let node = &cluster.nodes[&0];
     assert!(node.logged().contains("limits: 256 MiB of memory (`limits.memory`)"), "{}", node.logged());
     let (_, metrics) = get(node.admin, "/metrics").await.unwrap();
@@ -30,7 +29,7 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
     let batch = batch_with(BATCH_BYTES_CAP - overhead);
     assert_eq!(batch.len(), BATCH_BYTES_CAP);
     let leader = || async { Client::connect(leaders(addresses[0], TOPIC).await[0]).await };
-    until("an acknowledgement", || async {
+    eventually_async("an acknowledgement", || async {
         let response = leader().await.ask(9, Request::Produce(produce(0, batch.clone(), -1))).await;
         (produced(response).error_code == ErrorCode::NONE).then_some(())
     })
@@ -38,7 +37,7 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
     // Regression: three clients that did not read this batch kept the memory of all consumers until they timed out.
     let mut deaf = Vec::new();
     for _ in 0..3 {
-        let begun = until("the beginning of a response", || async {
+        let begun = eventually_async("the beginning of a response", || async {
             let mut client = leader().await;
             client.send(4, &Request::Fetch(fetch(&[(0, 0, 1 << 20)], 1, 0))).await;
             let size = usize::try_from(client.stream.read_u32().await.ok()?).ok()?;
@@ -46,7 +45,7 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
         });
         deaf.push(begun.await);
     }
-    let fetched = until("the batch", || async {
+    let fetched = eventually_async("the batch", || async {
         let mut client = leader().await;
         let mut found = ask!(client, 4, Fetch, fetch(&[(0, 0, 1 << 20)], 1, 0));
         records(found.responses.remove(0).partitions.remove(0).records.joined()).pop()

@@ -1,14 +1,8 @@
 //! Kafka clients against real `tidelogd` processes. The client here knows only the codec of the
 //! protocol. `cargo xtask kafka-clients` runs real ones.
 
-#![cfg(test)]
-#![expect(clippy::disallowed_methods, reason = "tests read and write the files of the processes they start")]
-
 mod administration;
-#[expect(dead_code, reason = "the other test programs use the rest")]
-mod cluster;
 mod isolation;
-mod kafka_client;
 mod management;
 mod memory;
 mod producers;
@@ -24,8 +18,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use cluster::{Cluster, TIMEOUT, get, until};
-use kafka_client::{Client, ask};
 use tidelog_messages::kafka::*;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
@@ -34,21 +26,29 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+use crate::cluster::{Cluster, TIMEOUT, Tuning, eventually_async, get};
+use crate::kafka_client::{Client, ask};
+
 const TOPIC: &str = "orders";
 
-/// A cluster that serves Kafka clients, and the address of each node.
+/// Three nodes that serve Kafka clients, and the address of each.
 async fn start() -> (Cluster, Vec<SocketAddr>) {
-    start_with(&[]).await
+    start_with(3, Tuning::Steady, &[]).await
 }
 
-/// The same, but a client can create a topic with one replica.
-async fn start_for_one_replica() -> (Cluster, Vec<SocketAddr>) {
-    start_with(&["--kafka-replicas-min", "1"]).await
+/// The same for a test in which a leader fails.
+async fn start_for_failovers() -> (Cluster, Vec<SocketAddr>) {
+    start_with(3, Tuning::Failovers, &[]).await
 }
 
-async fn start_with(flags: &[&str]) -> (Cluster, Vec<SocketAddr>) {
-    let cluster = Cluster::start_with(flags).await;
-    let addresses = (0..3).map(|node| cluster.kafka(node)).collect();
+/// The same with one node, which leads everything.
+async fn start_alone() -> (Cluster, Vec<SocketAddr>) {
+    start_with(1, Tuning::Alone, &[]).await
+}
+
+async fn start_with(count: u64, tuning: Tuning, flags: &[&str]) -> (Cluster, Vec<SocketAddr>) {
+    let cluster = Cluster::start(count, tuning, flags).await;
+    let addresses = (0..count).map(|node| cluster.kafka(node)).collect();
     (cluster, addresses)
 }
 
@@ -60,7 +60,7 @@ fn metadata_of(topic: &str) -> MetadataRequest {
 /// Asks a node until each partition of the topic has a leader. Returns leader addresses by
 /// partition.
 async fn leaders(from: SocketAddr, topic: &str) -> Vec<SocketAddr> {
-    until("leaders", || async {
+    eventually_async("leaders", || async {
         let mut client = Client::connect(from).await;
         let found = ask!(client, 9, Metadata, metadata_of(topic));
         let topic = found.topics.first()?;
@@ -79,7 +79,7 @@ async fn leaders(from: SocketAddr, topic: &str) -> Vec<SocketAddr> {
 
 /// The node that creates and deletes topics.
 async fn controller(addresses: &[SocketAddr]) -> usize {
-    until("a controller", || async {
+    eventually_async("a controller", || async {
         let mut client = Client::connect(addresses[0]).await;
         let found = ask!(client, 0, DescribeCluster, DescribeClusterRequest::default());
         assert_eq!(found.brokers.len(), addresses.len());
@@ -216,7 +216,7 @@ async fn every_replica_knows_the_ends_of_a_partition() {
 /// turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_with_small_limits_advances_in_every_partition() {
-    let (cluster, addresses) = start().await;
+    let (cluster, addresses) = start_alone().await;
     leaders(addresses[0], TOPIC).await;
     // Partitions of one leader, so that one fetch can read them.
     let all = leaders(addresses[0], TOPIC).await;
@@ -248,8 +248,8 @@ async fn a_fetch_with_small_limits_advances_in_every_partition() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_are_exact_to_the_record() {
-    let (_cluster, addresses) = start().await;
-    let leader = leaders(addresses[2], TOPIC).await[0];
+    let (_cluster, addresses) = start_alone().await;
+    let leader = leaders(addresses[0], TOPIC).await[0];
     let mut client = Client::connect(leader).await;
     for range in [0..10, 10..20] {
         let response = client.ask(9, Request::Produce(produce(0, numbered(range), -1))).await;
@@ -324,7 +324,7 @@ async fn topics_are_created_described_and_deleted() {
 /// Each kind of bad input costs its sender the connection, and nobody else anything.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_bytes_close_their_connection_only() {
-    let (cluster, addresses) = start().await;
+    let (cluster, addresses) = start_alone().await;
     let leader = leaders(addresses[0], TOPIC).await[0];
     let mut good = Client::connect(leader).await;
     let unknown_api = [&[0, 0, 0, 10][..], &[0x7f, 0, 0, 0, 0, 0, 0, 1, 0xff, 0xff]].concat();
@@ -365,7 +365,7 @@ async fn hostile_bytes_close_their_connection_only() {
 /// An idempotent producer sends its batches again to the next leader. Each record is in the log once.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idempotent_producer_survives_the_death_of_the_leader() {
-    let (mut cluster, addresses) = start().await;
+    let (mut cluster, addresses) = start_for_failovers().await;
     let leader = leaders(addresses[0], TOPIC).await[0];
     let mut client = Client::connect(leader).await;
     let id = ask!(client, 4, InitProducerId, InitProducerIdRequest::default());
@@ -381,14 +381,14 @@ async fn an_idempotent_producer_survives_the_death_of_the_leader() {
     }
     let dead = addresses.iter().position(|address| *address == leader).unwrap();
     cluster.nodes.remove(&u64::try_from(dead).unwrap()).unwrap().kill().await;
-    let next = until("the next leader", || async {
+    let next = eventually_async("the next leader", || async {
         let found = leaders(addresses[(dead + 1) % 3], TOPIC).await[0];
         (found != leader).then_some(found)
     })
     .await;
     // The last batch is a retry, because its answer could have got lost.
     for number in 4..8 {
-        let base = until("an answer", || async {
+        let base = eventually_async("an answer", || async {
             let mut client = Client::connect(next).await;
             let response = produced(client.ask(9, Request::Produce(produce(0, batch(number), -1))).await);
             (response.error_code == ErrorCode::NONE).then_some(response.base_offset)
@@ -401,7 +401,7 @@ async fn an_idempotent_producer_survives_the_death_of_the_leader() {
 /// A request of a few megabytes could name one topic so often that its answer filled the memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_is_named_twice_is_described_once() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     leaders(addresses[0], TOPIC).await;
     let mut request = metadata_of(TOPIC);
     let topics = request.topics.as_mut().unwrap();

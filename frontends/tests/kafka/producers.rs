@@ -15,7 +15,7 @@ struct Producer {
 
 impl Producer {
     async fn start(leader: SocketAddr) -> Self {
-        let id = until("a producer id", || async {
+        let id = eventually_async("a producer id", || async {
             let mut client = Client::connect(leader).await;
             let id = ask!(client, 4, InitProducerId, InitProducerIdRequest::default());
             (id.error_code == ErrorCode::NONE).then_some(ProducerId(id.producer_id))
@@ -49,7 +49,7 @@ impl Producer {
 
 /// Creates the topic, and returns the leader of partition 0 once it has opened the log.
 async fn created(from: SocketAddr) -> SocketAddr {
-    until("an open log", || async {
+    eventually_async("an open log", || async {
         let leader = leaders(from, TOPIC).await[0];
         let mut client = Client::connect(leader).await;
         let found = ask!(client, 4, Fetch, fetch(&[(0, 0, 1 << 20)], 1, 0));

@@ -14,7 +14,7 @@ pub(super) async fn set_rates(address: SocketAddr, rate: Option<f64>) {
     });
     let entries = vec![QuotaAlteration { entity, ops: ops.into() }];
     let request = AlterClientQuotasRequest { entries, validate_only: false };
-    until("a change of the quota", || async {
+    eventually_async("a change of the quota", || async {
         let mut client = Client::connect(address).await;
         let changed = ask!(client, 1, AlterClientQuotas, request.clone()).entries[0].error_code;
         let found = ask!(client, 1, DescribeClientQuotas, DescribeClientQuotasRequest::default()).entries?;
@@ -31,11 +31,11 @@ fn batch() -> ProduceRequest {
 async fn throttled_leader(addresses: &[SocketAddr]) -> SocketAddr {
     create(addresses, vec![topic(TOPIC, 1, &[])]).await;
     // Otherwise the leadership would move to that node during a long test.
-    until("the preferred leader", || async {
+    eventually_async("the preferred leader", || async {
         (management::elect(addresses[0], 0, 0).await == ErrorCode::ELECTION_NOT_NEEDED).then_some(())
     })
     .await;
-    let leader = until("a leader that takes a batch", || async {
+    let leader = eventually_async("a leader that takes a batch", || async {
         let leader = leaders(addresses[0], TOPIC).await[0];
         let answer = produced(Client::connect(leader).await.ask(9, Request::Produce(batch())).await);
         (answer.error_code == ErrorCode::NONE).then_some(leader)
@@ -47,7 +47,7 @@ async fn throttled_leader(addresses: &[SocketAddr]) -> SocketAddr {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_over_its_quota_gets_a_throttle_time_and_its_next_request_waits() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let leader = throttled_leader(&addresses).await;
 
     let mut client = Client::connect(leader).await;
@@ -72,7 +72,7 @@ async fn a_client_over_its_quota_gets_a_throttle_time_and_its_next_request_waits
 /// Regression: a fetch waited without a limit, and was charged even if its client had given up long ago.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_that_waits_too_long_gets_no_partitions_and_its_session_continues() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let leader = throttled_leader(&addresses).await;
     let mut client = Client::connect(leader).await;
     let of_session = |session_id, session_epoch, partitions: &[(i32, i64, i32)]| FetchRequest {
@@ -119,7 +119,7 @@ async fn the_waiting_request_of_a_closed_socket_is_appended_unless_its_client_ha
     set_rates(leader, Some(20_000.0)).await;
 
     assert_eq!(produced(client.receive(ApiKey::Produce, 9).await.unwrap().1).error_code, ErrorCode::NONE);
-    let stored = until("all records of the shipper", || async {
+    let stored = eventually_async("all records of the shipper", || async {
         let read = ask!(Client::connect(leader).await, 11, Fetch, fetch(&[(0, end, 1)], 1, 100));
         Some(read.responses[0].partitions[0].high_watermark - end).filter(|stored| *stored > 400)
     });
@@ -139,7 +139,7 @@ fn shipment(number: u32) -> Request {
 /// The node at `from` names the current leader.
 async fn assert_shipped(from: SocketAddr, count: u32) {
     let expected: Vec<u32> = (SHIPPED_FROM..SHIPPED_FROM + count * 100).collect();
-    let stored = until("the last record of the shipper", || async {
+    let stored = eventually_async("the last record of the shipper", || async {
         let mut client = Client::over(TcpStream::connect(leaders(from, TOPIC).await[0]).await.ok()?);
         let read = ask!(client, 11, Fetch, fetch(&[(0, 0, 1 << 20)], 1, 1000));
         let found = read.responses.first()?.partitions.first()?;

@@ -2,8 +2,8 @@
 
 use tidelog_wire::batch::{BatchHeader, HEADER_BYTES, PREFIX_BYTES};
 
+use super::administration::{alter, create, topic};
 use super::*;
-use crate::administration::{alter, create, topic};
 
 fn compressed(codec: Codec, values: &[&[u8]]) -> Bytes {
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
@@ -30,7 +30,7 @@ fn mislabelled(batch: &Bytes, codec: Codec, record_count: i32) -> Bytes {
 /// acknowledged them, and every consumer stopped there.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreadable_records_are_refused_and_the_others_keep_their_order() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
     let slow = vec![7; 900_000];
     let mut sent = Vec::new();
@@ -81,7 +81,7 @@ async fn records_of_a_topic_that_is_only_compacted_are_not_deleted() {
 /// Story: kafka-go sends the session id -1 with every fetch, and never got a record.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_epoch_of_a_fetch_decides_whether_it_needs_a_session() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
     client.ask(9, Request::Produce(produce(0, numbered(0..1), -1))).await;
     let mut in_session = async |session_id, session_epoch| {
@@ -101,7 +101,7 @@ async fn the_epoch_of_a_fetch_decides_whether_it_needs_a_session() {
 /// monitor showed no group and no error.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_internal_topics_of_kafka_are_never_created() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(addresses[0]).await;
     for name in ["__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"] {
         for (allow_auto_topic_creation, expected) in
@@ -126,7 +126,7 @@ async fn the_internal_topics_of_kafka_are_never_created() {
 /// then. The node kept all of them in memory without end.
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_requests_are_closed_when_others_need_their_memory() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let leader = leaders(addresses[0], TOPIC).await[0];
     let mut trickling = tokio::task::JoinSet::new();
     // Four of them have all that one principal may have.
@@ -154,7 +154,7 @@ async fn unfinished_requests_are_closed_when_others_need_their_memory() {
 /// repeated the name of the topic, however long that was.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_request_cannot_cause_a_huge_answer() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(addresses[0]).await;
     let mut request = produce(0, Bytes::new(), -1);
     request.topic_data[0].name = "x".repeat(30_000);
@@ -173,7 +173,7 @@ async fn a_small_request_cannot_cause_a_huge_answer() {
 /// Only some batches of a request are verified. Each result must still reach its own partition.
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_that_are_refused_without_verification_leave_the_others_in_place() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_alone().await;
     let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
     let (good, junk) = (compressed(Codec::Zstd, &[&[1; 500]]), Bytes::from_static(b"junk"));
     let mut request = produce(99, junk.clone(), -1);

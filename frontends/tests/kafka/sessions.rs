@@ -54,16 +54,11 @@ async fn create_topic(node: SocketAddr, num_partitions: i32) -> Vec<SocketAddr> 
     leaders(node, TOPIC).await
 }
 
-/// A cluster with a topic, the node that leads most of its partitions, and those partitions.
+/// One node with a topic, its address, and the partitions.
 async fn start_with_topic(partitions: i32) -> (Cluster, SocketAddr, Vec<i32>) {
-    let (cluster, addresses) = start_for_one_replica().await;
-    let leaders = create_topic(addresses[controller(&addresses).await], partitions).await;
-    let led_by = |node| {
-        (0..).zip(&leaders).filter(move |(_, leader)| **leader == node).map(|(partition, _)| partition)
-    };
-    let node = *addresses.iter().max_by_key(|node| led_by(**node).count()).unwrap();
-    let led = led_by(node).collect();
-    (cluster, node, led)
+    let (cluster, addresses) = start_with(1, Tuning::Alone, &["--kafka-replicas-min", "1"]).await;
+    create_topic(addresses[0], partitions).await;
+    (cluster, addresses[0], (0..partitions).collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +117,7 @@ async fn fetch_all(
 /// news, and the client must see no difference.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_without_a_session_gets_an_answer_for_each_of_many_partitions() {
-    let (_cluster, node, led) = start_with_topic(210).await;
+    let (_cluster, node, led) = start_with_topic(70).await;
     let (one, two) = (led[0], led[1]);
     let (mut producer, mut client) = (Client::connect(node).await, Client::connect(node).await);
     let mut append = async |partition| {
@@ -170,7 +165,7 @@ async fn a_client_without_a_session_gets_an_answer_for_each_of_many_partitions()
 /// topic asks for less, so a new record did not end its wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_record_wakes_a_client_that_asks_for_less_than_the_first_offset() {
-    let (_cluster, node, _) = start_with_topic(210).await;
+    let (_cluster, node, _) = start_with_topic(70).await;
     let mut producer = Client::connect(node).await;
     let append = async |partition| {
         let leader = leaders(node, TOPIC).await[usize::try_from(partition).unwrap()];
@@ -180,14 +175,14 @@ async fn a_new_record_wakes_a_client_that_asks_for_less_than_the_first_offset() 
     append(0).await;
     let delete = DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], ..Default::default() };
     assert_eq!(ask!(producer, 4, DeleteTopics, delete).responses[0].error_code, GOOD);
-    let leaders = create_topic(node, 210).await;
+    let leaders = create_topic(node, 70).await;
     let from: Vec<(i32, i64)> = (0..)
         .zip(&leaders)
         .filter(|(_, leader)| **leader == leaders[0])
         .map(|(partition, _)| (partition, 0))
         .collect();
     let mut client = Client::connect(leaders[0]).await;
-    until("an empty log that begins at 1", || async {
+    eventually_async("an empty log that begins at 1", || async {
         let found = fetch_all(&mut Client::connect(leaders[0]).await, &from, 0).await;
         (found == [(0, GOOD, 1, 0)]).then_some(())
     })

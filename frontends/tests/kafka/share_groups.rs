@@ -3,8 +3,8 @@
 use tidelog_wire::ids::ChannelUuid;
 
 use super::administration::{create, topic};
-use super::kafka_client::share::{GROUP, Member};
 use super::*;
+use crate::kafka_client::share::{GROUP, Member};
 
 const ACCEPT: &[i8] = &[1];
 const RELEASE: &[i8] = &[2];
@@ -13,20 +13,18 @@ const CLOSE: i32 = -1;
 
 /// One node with a topic of one partition, which takes delayed records. [`GROUP`] has its first 10 records ready.
 struct Scene {
-    _node: cluster::Node,
-    _data: tempfile::TempDir,
+    _cluster: Cluster,
     address: SocketAddr,
     topic: ChannelUuid,
 }
 
 impl Scene {
     async fn start() -> Self {
-        let data = tempfile::tempdir().unwrap();
-        let node = cluster::alone_with(data.path(), &["--kafka-listen", "127.0.0.1:0"]).await;
-        let address = SocketAddr::new(node.native.ip(), node.native.port() + 2);
+        let (cluster, addresses) = start_alone().await;
+        let address = addresses[0];
         let settings = [("delivery.delay.enable", "true"), ("retention.ms", "3600000")];
         let topic = create(&[address], vec![topic(TOPIC, 1, &settings)]).await[0].topic_id;
-        let scene = Self { _node: node, _data: data, address, topic };
+        let scene = Self { _cluster: cluster, address, topic };
         let joined = scene.member("first").await.join(GROUP, TOPIC).await;
         assert_eq!(joined.assignment.unwrap().topic_partitions[0].partitions, [0]);
         assert_eq!(scene.produce(numbered(0..10)).await.error_code, ErrorCode::NONE);
@@ -158,14 +156,14 @@ async fn a_share_group_without_offsets_is_listed_and_described_until_it_is_delet
         let answer = ask!(Client::connect(scene.address).await, 0, AlterShareGroupOffsets, request);
         (answer.error_code == ErrorCode::NONE).then_some(())
     };
-    until("the group has offsets", alter).await;
+    eventually_async("the group has offsets", alter).await;
     // A new coordinator does not know the members for a moment.
     let delete = || async {
         let topics = vec![DeleteShareOffsetsTopic { topic_name: TOPIC.to_owned() }];
         let request = DeleteShareGroupOffsetsRequest { group_id: name(), topics };
         ask!(Client::connect(scene.address).await, 0, DeleteShareGroupOffsets, request).responses.pop()
     };
-    assert_eq!(until("the coordinator answers", delete).await.error_code, ErrorCode::NONE);
+    assert_eq!(eventually_async("the coordinator answers", delete).await.error_code, ErrorCode::NONE);
 
     let request = DescribeShareGroupOffsetsRequest {
         groups: vec![ShareOffsetsGroup { group_id: name(), topics: None }],
@@ -221,7 +219,10 @@ async fn a_name_belongs_to_a_share_group_or_to_a_consumer_group() {
         ask!(Client::connect(scene.address).await, 8, OffsetCommit, request).topics[0].partitions[0]
             .error_code
     };
-    until("a consumer group", || async { (commit("readers").await == ErrorCode::NONE).then_some(()) }).await;
+    eventually_async("a consumer group", || async {
+        (commit("readers").await == ErrorCode::NONE).then_some(())
+    })
+    .await;
     let refused = member.join("readers", TOPIC).await;
     assert_eq!(refused.error_code, ErrorCode::GROUP_ID_NOT_FOUND);
     assert!(refused.error_message.unwrap().starts_with("E2433"));

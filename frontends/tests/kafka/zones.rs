@@ -19,9 +19,9 @@ async fn leader_and_follower(addresses: &[SocketAddr]) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
-    let mut cluster = Cluster::start_each(|node| vec!["--zones", "a,b,c", "--zone", ZONES[node]]).await;
+    let mut cluster = Cluster::in_zones(ZONES).await;
     let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
-    until("a first batch", || async {
+    eventually_async("a first batch", || async {
         let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
         let response = ask!(client, 9, Produce, produce(0, numbered(0..5), -1));
         (response.responses[0].partition_responses[0].error_code == ErrorCode::NONE).then_some(())
@@ -32,7 +32,7 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
     assert_eq!(racks.collect::<Vec<_>>(), ZONES.map(|zone| Some(zone.to_owned())));
 
     // Leadership may still move, so each attempt has the whole conversation with the leader.
-    let follower = until("a referral", || async {
+    let follower = eventually_async("a referral", || async {
         let (leader, follower) = leader_and_follower(&addresses).await;
         let mut client = Client::connect(addresses[leader]).await;
         let beyond = fetch_in(&mut client, ZONES[follower], 99).await;
@@ -47,7 +47,7 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
     })
     .await;
     let (address, zone) = (addresses[follower], ZONES[follower]);
-    until("a follower that serves its zone, and leaves all else to the leader", || async {
+    eventually_async("a follower that serves its zone, and leaves all else to the leader", || async {
         let (_, follower) = leader_and_follower(&addresses).await;
         let (mut client, zone) = (Client::connect(addresses[follower]).await, ZONES[follower]);
         let served = records(fetch_in(&mut client, zone, 0).await.records.joined()).len() >= 5;
@@ -62,10 +62,10 @@ async fn a_consumer_reads_in_its_zone_and_only_the_leader_resets_it() {
         cluster.nodes.remove(&node).unwrap().kill().await;
     }
     let mut client = Client::connect(address).await;
-    let deadline = Instant::now() + TIMEOUT;
-    while fetch_in(&mut client, zone, 0).await.error_code != ErrorCode::NOT_LEADER_OR_FOLLOWER {
-        assert!(Instant::now() < deadline, "it still serves");
-    }
+    eventually_async("the follower stops serving", async || {
+        fetch_in(&mut client, zone, 0).await.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,7 +90,7 @@ async fn a_client_that_asks_for_one_replica_gets_three_and_is_told_so() {
 /// Three nodes cannot keep five replicas, so no way leads to a topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minimum_of_five_replicas_also_holds_for_assignments_defaults_and_automatic_creation() {
-    let (_cluster, addresses) = start_with(&["--kafka-replicas-min", "5"]).await;
+    let (_cluster, addresses) = start_with(3, Tuning::Steady, &["--kafka-replicas-min", "5"]).await;
     let mut client = Client::connect(addresses[controller(&addresses).await]).await;
     let topic = |name: &str, replication_factor| CreatableTopic {
         name: name.to_owned(),
@@ -116,9 +116,9 @@ async fn a_minimum_of_five_replicas_also_holds_for_assignments_defaults_and_auto
 /// librdkafka then reported that the log was truncated.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_that_waits_at_a_follower_brings_no_records_of_a_later_epoch() {
-    let mut cluster = Cluster::start_each(|node| vec!["--zones", "a,b,c", "--zone", ZONES[node]]).await;
+    let mut cluster = Cluster::in_zones(ZONES).await;
     let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
-    let (leader, follower, request) = until("a follower that serves", || async {
+    let (leader, follower, request) = eventually_async("a follower that serves", || async {
         let (leader, follower) = leader_and_follower(&addresses).await;
         let mut client = Client::connect(addresses[follower]).await;
         let epoch = ask!(client, 9, Metadata, metadata_of(TOPIC)).topics[0].partitions[0].leader_epoch;
@@ -137,7 +137,7 @@ async fn a_fetch_that_waits_at_a_follower_brings_no_records_of_a_later_epoch() {
             leaders(addresses[follower], TOPIC).await;
         }
         cluster.nodes.remove(&leader.try_into().unwrap()).unwrap().kill().await;
-        until("a batch of the next epoch", || async {
+        eventually_async("a batch of the next epoch", || async {
             let now =
                 Some(leaders(addresses[follower], TOPIC).await[0]).filter(|now| *now != addresses[leader])?;
             let mut client = Client::connect(now).await;

@@ -4,6 +4,7 @@ use tidelog_messages::kafka::*;
 use tidelog_wire::ids::ChannelUuid;
 
 use super::{Client, ask};
+use crate::cluster::eventually_async;
 
 pub(crate) const GROUP: &str = "workers";
 
@@ -26,16 +27,12 @@ impl Member {
             subscribed_topic_names: Some(vec![topic.to_owned()]),
             ..Default::default()
         };
-        let joining = async {
-            loop {
-                let answer = ask!(self.client, 1, ShareGroupHeartbeat, request.clone());
-                let passing = [ErrorCode::NOT_COORDINATOR, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS];
-                if !passing.contains(&answer.error_code) {
-                    return answer;
-                }
-            }
-        };
-        tokio::time::timeout(super::TIMEOUT, joining).await.expect("a coordinator in time")
+        eventually_async("a coordinator", async || {
+            let answer = ask!(self.client, 1, ShareGroupHeartbeat, request.clone());
+            let passing = [ErrorCode::NOT_COORDINATOR, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS];
+            if passing.contains(&answer.error_code) { Err(answer.error_code) } else { Ok(answer) }
+        })
+        .await
     }
 
     fn topics(&self, ranges: &[Range<'_>]) -> Vec<ShareTopic> {

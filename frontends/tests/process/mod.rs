@@ -1,22 +1,18 @@
 //! Real `tidelogd` processes: starts, stops, kills and restarts.
-#![expect(clippy::disallowed_methods, reason = "tests read and write the files of the processes they start")]
-
-#[cfg(test)]
-mod admin;
-#[cfg(test)]
-mod cluster;
-#[cfg(test)]
-mod systemd;
 
 use std::io::Write as _;
 use std::net::UdpSocket;
+use std::process::Command;
 
-use cluster::{Cluster, Ports, alone, batch_of, get, numbered, run, until};
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use tidelog_messages::protocol::{ErrorCode, Request};
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::ids::{NodeId, Offset, TimestampMs};
 use tokio::io::AsyncWriteExt as _;
+
+use crate::cluster::{
+    Cluster, Ports, Process, Tuning, alone, batch_of, eventually_async, get, numbered, program, run,
+};
 
 /// The first steps of a new user: start, write, stop, start, read.
 ///
@@ -166,23 +162,19 @@ async fn a_sighup_during_the_start_does_not_end_the_node() {
     let pipe = path("ca.pem");
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0)
         .unwrap();
-    let started = tokio::process::Command::new(env!("CARGO_BIN_EXE_tidelogd"))
-        .args(["--data-dir", &path("data"), "--base-port", "0", "--bootstrap"])
-        .args(["--tls-ca", &pipe, "--tls-cert", &path("n.pem"), "--tls-key", &path("n.key")])
-        .kill_on_drop(true)
-        .spawn();
-    let mut node = started.unwrap();
-    let number = node.id().unwrap();
-    until("a handler for SIGHUP, which has number 1", || async move {
-        let process = procfs::process::Process::new(number.cast_signed()).unwrap();
-        (process.stat().unwrap().sigcatch & 1 == 1).then_some(())
+    let mut command = Command::new(program("tidelogd"));
+    command.args(["--data-dir", &path("data"), "--base-port", "0", "--bootstrap"]);
+    command.args(["--tls-ca", &pipe, "--tls-cert", &path("n.pem"), "--tls-key", &path("n.key")]);
+    let mut node = Process::spawn(&mut command).unwrap();
+    let process = procfs::process::Process::new(node.id().cast_signed()).unwrap();
+    eventually_async("a handler for SIGHUP, which has number 1", async || {
+        process.stat().unwrap().sigcatch & 1 == 1
     })
     .await;
-    let pid = rustix::process::Pid::from_raw(i32::try_from(number).unwrap()).unwrap();
-    kill_process(pid, Signal::HUP).unwrap();
+    node.signal(Signal::HUP).unwrap();
     // An empty file is not a valid certificate, so the node exits with an error.
     tokio::task::spawn_blocking(move || std::fs::write(pipe, "")).await.unwrap().unwrap();
-    assert_eq!(node.wait().await.unwrap().code(), Some(1));
+    assert_eq!(node.ended().await.code(), Some(1));
 }
 
 /// Story: the journal had stopped, so nobody read the log of the node. The node stopped responding,
@@ -196,23 +188,19 @@ async fn a_node_whose_log_nobody_reads_serves_and_stops() {
     // Keeps the pipe full until its reader is dropped.
     let full = std::thread::spawn(move || while filler.write_all(&[b'.'; 4096]).is_ok() {});
     let ports = Ports::reserve();
-    let started = tokio::process::Command::new(env!("CARGO_BIN_EXE_tidelogd"))
-        .args(["--data-dir", data.to_str().unwrap(), "--base-port", &ports.first().to_string()])
-        .stderr(log)
-        .kill_on_drop(true)
-        .spawn();
-    let mut node = started.unwrap();
-    until("a node that is ready", || async {
+    let mut command = Command::new(program("tidelogd"));
+    command.args(["--data-dir", data.to_str().unwrap(), "--base-port", &ports.first().to_string()]);
+    Tuning::Alone.apply(&mut command);
+    let mut node = Process::spawn(command.stderr(log)).unwrap();
+    eventually_async("a node that is ready", || async {
         let text = std::fs::read_to_string(data.join("addresses.json")).ok()?;
         let addresses: serde_json::Value = serde_json::from_str(&text).ok()?;
         let admin = addresses["admin"].as_str()?.parse().ok()?;
         (get(admin, "/readyz").await?.0 == 200).then_some(())
     })
     .await;
-    let pid = rustix::process::Pid::from_raw(i32::try_from(node.id().unwrap()).unwrap()).unwrap();
-    kill_process(pid, Signal::TERM).unwrap();
-    let ended = tokio::time::timeout(cluster::TIMEOUT, node.wait()).await.expect("it ends").unwrap();
-    assert_eq!(ended.code(), Some(0));
+    node.signal(Signal::TERM).unwrap();
+    assert_eq!(node.ended().await.code(), Some(0));
     drop(reader);
     full.join().unwrap();
 }
@@ -236,7 +224,7 @@ async fn a_peer_with_an_expired_certificate_is_seen_in_log_and_metrics() {
     let name = tidelog_tls::node_name(NodeId(0), credentials.cluster());
     // The client may seem connected for a moment.
     drop(endpoint.connect_with(config, peers, &name).unwrap().await);
-    until("a line and a metric about it", || async {
+    eventually_async("a line and a metric about it", || async {
         let metrics = get(node.admin, "/metrics").await?.1;
         let logged = node.logged();
         let mut lines = logged.lines();
@@ -293,7 +281,7 @@ async fn garbage_on_every_port_leaves_the_node_unharmed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_lose_their_leader_and_nothing_else() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start(3, Tuning::Failovers, &[]).await;
     let log = cluster.create("orders").await;
     cluster.append(0, log, 0..50).await;
     let leader = cluster.leader_of(log).await;
@@ -306,7 +294,7 @@ async fn three_nodes_lose_their_leader_and_nothing_else() {
     cluster.start_node(leader, &[]).await;
     cluster.ready().await;
     for node in 0..3 {
-        until("every node to have every record", || async {
+        eventually_async("every node to have every record", || async {
             let status = cluster.client(node).await.status().await;
             status.logs.iter().any(|found| found.log == log && found.end == Offset(100)).then_some(())
         })

@@ -1,34 +1,33 @@
 //! What systemd sees of a real process: its messages and its exit codes.
 
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use tidelog_tls::Authority;
 use tidelog_wire::ids::{ClusterId, NodeId};
 use tokio::net::UnixDatagram;
-use tokio::process::{Child, Command};
 
-use crate::cluster::{Ports, TIMEOUT, run};
+use crate::cluster::{Ports, Process, TIMEOUT, Tuning, program, run};
 
 /// Starts node 0 of two. The other one never starts.
-fn first_of_two(folder: &Path, ports: &Ports, flags: &[&str]) -> Child {
+fn first_of_two(folder: &Path, ports: &Ports, flags: &[&str]) -> Process {
     let authority = Authority::create(ClusterId(0xabc)).unwrap();
     let pair = authority.issue_node(NodeId(0)).unwrap();
     for (name, text) in [("ca.pem", authority.cert_pem()), ("n.pem", &pair.cert), ("n.key", &pair.key)] {
         std::fs::write(folder.join(name), text).unwrap();
     }
     let port = ports.first();
-    Command::new(env!("CARGO_BIN_EXE_tidelogd"))
+    let mut command = Command::new(program("tidelogd"));
+    Tuning::Failovers.apply(&mut command);
+    command
         .args(["--data-dir", "data", "--tls-ca", "ca.pem", "--tls-cert", "n.pem", "--tls-key", "n.key"])
         .args(["--base-port", &port.to_string()])
         .args(["--peers", &format!("0=127.0.0.1:{},1=127.0.0.1:{}", port + 1, port + 11)])
         .args(flags)
         .current_dir(folder)
         .env("NOTIFY_SOCKET", folder.join("notify"))
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap()
+        .stderr(Stdio::null());
+    Process::spawn(&mut command).unwrap()
 }
 
 /// Receives messages until the node has said that it is ready, then three times that it is alive, and `status`.

@@ -16,8 +16,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use fastrand::Rng;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tidelog_client::{Client, ClientOptions, Profile};
+use tidelog_harness::Process;
 use tidelog_tls::Authority;
 use tidelog_tools::files;
 use tidelog_tools::local::{Layout, PORTS, Page, Shape, free_block_in};
@@ -34,6 +35,8 @@ const READY: Duration = Duration::from_secs(90);
 const STOP: Duration = Duration::from_secs(40);
 /// Interval between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Interval between two checks for an exit. It is short, because a restart may follow at once.
+const EXIT_PAUSE: Duration = Duration::from_millis(2);
 /// Log lines to show in an error.
 const LINES_SHOWN: usize = 8;
 
@@ -109,7 +112,7 @@ pub(crate) struct Cluster {
     /// The relays through which native clients reach the nodes, if any.
     pub(crate) relays: BTreeMap<u64, Relay>,
     /// Dropping a process kills it.
-    nodes: BTreeMap<u64, Child>,
+    nodes: BTreeMap<u64, Process>,
     /// Reports about nodes that exited unexpectedly or did not shut down cleanly.
     ended: Vec<String>,
 }
@@ -197,9 +200,9 @@ impl Cluster {
 
     /// Starts a stopped node without waiting for it.
     pub(crate) fn start(&mut self, node: u64, mode: StartMode) -> Result<()> {
-        let mut command = Command::from(self.layout.process(node).command(&self.server)?);
+        let mut command = self.layout.process(node).command(&self.server)?;
         command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
-        let child = command.args(self.flags(node, mode)?).kill_on_drop(true).spawn();
+        let child = Process::spawn(command.args(self.flags(node, mode)?));
         let child = child.map_err(|source| ChaosError::Start { path: self.server.clone(), source })?;
         self.nodes.insert(node, child);
         Ok(())
@@ -246,7 +249,7 @@ impl Cluster {
 
     /// Process id of a running node.
     pub(crate) fn process(&self, node: u64) -> Option<u32> {
-        self.nodes.get(&node).and_then(Child::id)
+        self.nodes.get(&node).map(Process::id)
     }
 
     fn check_running(&mut self, node: u64) -> Result<()> {
@@ -287,13 +290,10 @@ impl Cluster {
     /// Waits until a process has exited after a signal.
     async fn gone(&mut self, node: u64, how: ProcessSignal) -> Result<()> {
         let Some(mut process) = self.nodes.remove(&node) else { return Ok(()) };
-        let failed = |source| ChaosError::Signal { node, source };
-        let Ok(status) = tokio::time::timeout(STOP, process.wait()).await else {
-            tokio::time::timeout(STOP, process.kill()).await.unwrap_or(Ok(())).map_err(failed)?;
-            let what = format!("node {node} shuts down after SIGTERM");
-            return Err(ChaosError::Late { what, seconds: STOP.as_secs() });
-        };
-        let status = status.map_err(failed)?;
+        let what = format!("node {node} exits after its signal");
+        let exited = async || process.status().transpose().ok_or("it still runs");
+        let status = wait::until(&what, STOP, EXIT_PAUSE, exited).await?;
+        let status = status.map_err(|source| ChaosError::Signal { node, source })?;
         if how == ProcessSignal::Terminate && !status.success() {
             self.note(node, &format!("did not shut down cleanly ({status})"));
         }
@@ -302,10 +302,7 @@ impl Cluster {
 
     /// Signals the process of a node without waiting for it.
     pub(crate) fn signal(&self, node: u64, how: ProcessSignal) -> Result<()> {
-        // The id remains valid until this process has waited for the child, so it cannot belong to
-        // another process.
-        let pid = self.process(node).and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        let Some(pid) = pid else { return Ok(()) };
+        let Some(process) = self.nodes.get(&node) else { return Ok(()) };
         let signal = match how {
             ProcessSignal::Kill | ProcessSignal::PowerCut => Signal::KILL,
             ProcessSignal::Terminate => Signal::TERM,
@@ -313,12 +310,12 @@ impl Cluster {
             ProcessSignal::Continue => Signal::CONT,
             ProcessSignal::Reload => Signal::HUP,
         };
-        kill_process(pid, signal).map_err(|errno| ChaosError::Signal { node, source: errno.into() })
+        process.signal(signal).map_err(|source| ChaosError::Signal { node, source })
     }
 
     /// Exit status of a node's process. `None` if it is running or was never started.
     fn status(&mut self, node: u64) -> Result<Option<ExitStatus>> {
-        let status = self.nodes.get_mut(&node).map_or(Ok(None), Child::try_wait);
+        let status = self.nodes.get_mut(&node).map_or(Ok(None), Process::status);
         status.map_err(|source| ChaosError::Signal { node, source })
     }
 
@@ -391,6 +388,8 @@ mod tests {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt as _;
 
+    use tidelog_testkit::eventually_async;
+
     use super::*;
 
     pub(super) fn cluster(dir: &Path, setup: Setup) -> Cluster {
@@ -436,11 +435,11 @@ mod tests {
                 fs::write(cluster.layout.process(node).log(), "").unwrap();
                 cluster.start(node, StartMode::Resume).unwrap();
             }
-            while cluster.status(0).unwrap().is_none()
-                || nodes.iter().any(|node| cluster.last_lines(*node).is_empty())
-            {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
+            eventually_async("node 0 has crashed, and the others run", async || {
+                cluster.status(0).unwrap().is_some()
+                    && nodes.iter().all(|node| !cluster.last_lines(*node).is_empty())
+            })
+            .await;
             cluster.end(&nodes, how).await.unwrap();
         }
         let ended: Vec<_> = cluster.ended().iter().filter_map(|note| note.split(';').next()).collect();

@@ -1,28 +1,33 @@
-//! A Kafka client that sends single requests.
+//! A Kafka connection for tests that block.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::sync::LazyLock;
 
-use tidelog_messages::kafka::{Request, Response, decode_response, encode_request};
+use tidelog_kafka_client::{Connection, Security};
+use tidelog_messages::kafka::{Request, Response};
+use tokio::runtime::{Builder, Runtime};
 
-use super::Cluster;
+use crate::commands::Cluster;
 
-/// A connection to the only node of a cluster.
-pub(crate) struct Kafka(TcpStream);
+/// A connection to the first node of a cluster, without TLS and without a login.
+pub struct Kafka(Connection);
 
 impl Kafka {
-    pub(crate) fn connect(cluster: &Cluster) -> Self {
-        let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
-        let server = properties.lines().find_map(|line| line.strip_prefix("bootstrap.servers="));
-        Self(TcpStream::connect(server.unwrap()).unwrap())
+    /// Connects to the node.
+    pub fn connect(cluster: &Cluster) -> Self {
+        let address = cluster.kafka_address();
+        Self(block_on(Connection::open(&address, "test", &Security::default())).unwrap())
     }
 
-    pub(crate) fn ask(&mut self, version: i16, request: &Request) -> Response {
-        self.0.write_all(&encode_request(version, 1, None, request)).unwrap();
-        let mut length = [0; 4];
-        self.0.read_exact(&mut length).unwrap();
-        let mut frame = vec![0; usize::try_from(u32::from_be_bytes(length)).unwrap()];
-        self.0.read_exact(&mut frame).unwrap();
-        decode_response(request.api(), version, frame.into()).unwrap().1
+    /// Sends a request in this version, and returns its response.
+    #[track_caller]
+    pub fn ask(&mut self, version: i16, request: &Request) -> Response {
+        block_on(self.0.ask_in(version, request)).unwrap()
     }
+}
+
+/// Uses another thread, because the calling thread may already run the tasks of its test.
+fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> T {
+    static RUNTIME: LazyLock<Runtime> =
+        LazyLock::new(|| Builder::new_current_thread().enable_all().build().unwrap());
+    std::thread::scope(|scope| scope.spawn(|| RUNTIME.block_on(future)).join().unwrap())
 }

@@ -9,6 +9,8 @@
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 
+use tidelog_testkit::eventually;
+
 /// Ports that only tests use.
 const PORTS: Range<u16> = 10_000..20_000;
 /// Ports of a block.
@@ -16,14 +18,14 @@ const BLOCK: u16 = 100;
 
 /// A reserved block of ports. It is free again when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Ports {
+pub struct Ports {
     first: u16,
     _reservation: UdpSocket,
 }
 
 impl Ports {
-    /// Reserves a block in which every port is free.
-    pub(crate) fn reserve() -> Self {
+    /// Reserves a block in which every port is free. Waits while other tests have all blocks.
+    pub fn reserve() -> Self {
         let is_free = |port: u16| {
             let address = (Ipv4Addr::UNSPECIFIED, port);
             UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
@@ -33,11 +35,11 @@ impl Ports {
             let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, last)).ok()?;
             (first..last).all(is_free).then_some(Self { first, _reservation: reservation })
         };
-        PORTS.step_by(usize::from(BLOCK)).find_map(reserve).expect("a block of free ports")
+        eventually("a block of free ports", || PORTS.step_by(usize::from(BLOCK)).find_map(reserve))
     }
 
     /// The first port of the block. All ports up to 98 above it belong to the test.
-    pub(crate) fn first(&self) -> u16 {
+    pub fn first(&self) -> u16 {
         self.first
     }
 }

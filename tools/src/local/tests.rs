@@ -1,16 +1,13 @@
 //! Processes, ports and directories. Small programs stand in for the server.
 
-#[path = "../../tests/cluster/ports.rs"]
-mod reserved;
-
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use tidelog_harness::Ports;
+use tidelog_testkit::eventually;
 use tidelog_wire::ids::NodeId;
-
-use reserved::Ports;
 
 use super::layout::{Layout, Shape};
 use super::ports;
@@ -289,12 +286,7 @@ async fn a_process_that_does_not_stop_is_killed_only_with_force() {
     let ready = dir.path().join("ready");
     let script = format!("trap '' TERM; : > {}; while :; do /bin/sleep 1; done", ready.display());
     process.start(Path::new("/bin/sh"), &["-c", &script]).unwrap();
-    let trap_is_set = async {
-        while !files::exists(&ready) {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(LONG, trap_is_set).await.unwrap();
+    eventually("the shell has set its trap", || files::exists(&ready));
 
     assert_eq!(stop(dir.path(), 0, false).await.unwrap(), [(0, Stopped::StillRunning)]);
     assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, Stopped::Killed)]);
@@ -319,8 +311,8 @@ fn a_new_cluster_never_replaces_an_existing_authority() {
 
 /// A new node got ports that a node of another cluster used. It could not start, `up` failed from
 /// then on, and no command removed the node.
-#[tokio::test]
-async fn a_new_node_is_refused_if_its_ports_are_in_use() {
+#[test]
+fn a_new_node_is_refused_if_its_ports_are_in_use() {
     let (dir, ports) = (folder(), Ports::reserve());
     let mut layout = Layout::make(dir.path(), single_node(&ports)).unwrap();
     let taken = std::net::UdpSocket::bind(layout.addresses(1).unwrap().peers).unwrap();
@@ -328,15 +320,11 @@ async fn a_new_node_is_refused_if_its_ports_are_in_use() {
     assert_eq!(Layout::existing(dir.path()).unwrap().nodes().collect::<Vec<_>>(), [0]);
     drop(taken);
     // A child process of another test has a copy of the socket until it executes its program.
-    let begun = async {
-        loop {
-            match layout.begin_node(NodeId(0)) {
-                Err(CliError::PortsTaken { .. }) => tokio::task::yield_now().await,
-                begun => return begun.unwrap(),
-            }
-        }
-    };
-    assert_eq!(tokio::time::timeout(LONG, begun).await.unwrap(), 1);
+    let begun = eventually("the ports are free", || match layout.begin_node(NodeId(0)) {
+        Err(taken @ CliError::PortsTaken { .. }) => Err(taken),
+        begun => Ok(begun.unwrap()),
+    });
+    assert_eq!(begun, 1);
 }
 
 /// A node with a folder of its own joined a cluster of `tidelog up`. The next node in the cluster's

@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, high_watermark, number, output, tidelog};
 
 #[test]
 fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
-    let (cluster, dir) = (Cluster::shared(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
     let line = "bench latency --json --rate 200 --seconds 1 --warm-up-seconds 0 --partitions 3 --svg run.svg";
 
     let done = output(cluster.command(&Vec::from_iter(line.split(' '))).current_dir(dir.path()));
@@ -37,9 +37,7 @@ fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
 
 /// `bench kafka` without a profile. In `line`, `BROKER` stands for the address of the first node.
 fn bench_kafka(cluster: &Cluster, line: &str) -> Command {
-    let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
-    let servers = properties.lines().find_map(|line| line.strip_prefix("bootstrap.servers=")).unwrap();
-    let line = line.replace("BROKER", servers.split(',').next().unwrap());
+    let line = line.replace("BROKER", &cluster.kafka_address());
     let mut command = tidelog();
     command.args(["bench", "kafka", "--json", "--warm-up-seconds", "0", "--pause-seconds", "0"]);
     command.args(line.split(' ')).current_dir(cluster.dir());

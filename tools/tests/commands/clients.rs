@@ -40,7 +40,7 @@ fn a_change_names_the_cluster_and_a_restart_keeps_the_newest_name() {
 
 #[test]
 fn a_consumer_without_a_group_is_a_reader_until_it_disconnects() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("watched", &[]);
     let (consumer, readers) =
         (cluster.follow(&["consume", "watched", "--follow"]), ["channel", "readers", "watched"]);

@@ -14,7 +14,7 @@ fn on_a_terminal_each_deletion_says_what_is_at_stake_and_needs_a_yes() {
     cluster.consume(&["t", "--group", "billing", "--max", "1"]);
     cluster.refused(0, &["work", "t", "--group", "jobs", "--until-empty", "--", "sh", "-c", "exit 65"]);
     cluster.json(&["cursor", "set", "t", "export", "2"]);
-    cluster.json(&["user", "set", "alice", "--password-file", "Cargo.toml"]);
+    cluster.json(&["user", "set", "alice", "--password-file", "cluster.toml"]);
     cluster.json(&["backup", "--name", "night"]);
     abandon(&cluster, "shop");
 
@@ -55,7 +55,7 @@ fn on_a_terminal_each_deletion_says_what_is_at_stake_and_needs_a_yes() {
 
 #[test]
 fn a_yes_spares_a_channel_that_was_created_again_during_the_question() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("asked", &[]);
     cluster.send_with(&["asked"], b"old\n");
     let lines = ["channel delete asked", "channel purge asked", "channel trim asked --to 1"];

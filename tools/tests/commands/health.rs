@@ -1,15 +1,11 @@
 //! `health`, `status` and `events`, and what other commands say while nodes are down.
 
-#![expect(clippy::disallowed_methods, reason = "tests wait for real nodes, and one removes a disk")]
-
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+#![expect(clippy::disallowed_methods, reason = "a test removes a disk")]
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, TIMEOUT, number, output, replicas_agree};
+use crate::cluster::{Cluster, Process, Tuning, eventually, number, output, replicas_agree, tidelogd};
 
 /// Waits until the verdict has this level.
 #[track_caller]
@@ -21,7 +17,7 @@ fn until_level(cluster: &Cluster, level: &str) -> Value {
 /// the replicas equal.
 #[test]
 fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     cluster.create("flights", &[]);
     cluster.wait_until("equal replicas", |status| replicas_agree(status, 0));
     // With their exit codes for a degraded cluster, and for an unavailable one.
@@ -35,12 +31,12 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
         health["level"] == "degraded" && health["groups"].as_array().unwrap().iter().all(has_leader)
     });
     // No node is spare. So on a busy machine, the cluster is unavailable whenever one of the two gets no processor.
-    let deadline = Instant::now() + TIMEOUT;
     for (line, degraded, unavailable) in commands {
-        let runs = std::iter::repeat_with(|| cluster.printed(line));
-        for (text, exit_code) in runs.take_while(|(_, exit_code)| *exit_code != Some(degraded)) {
-            assert!(exit_code == Some(unavailable) && Instant::now() < deadline, "{exit_code:?}: {text}");
-        }
+        eventually("the exit code of a degraded cluster", || {
+            let (text, exit_code) = cluster.printed(line);
+            assert!(exit_code == Some(degraded) || exit_code == Some(unavailable), "{exit_code:?}: {text}");
+            if exit_code == Some(degraded) { Ok(()) } else { Err(text) }
+        });
     }
 
     for line in [&["connections"][..], &["channel", "readers", "flights"]] {
@@ -68,7 +64,7 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
 /// A cluster whose channel `single` has three partitions with one replica and one record each. Returns it
 /// with the node of partition 1.
 pub(super) fn single_replicas() -> (Cluster, u64) {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     cluster.create("single", &["--partitions", "3", "--replicas", "1"]);
     for partition in ["0", "1", "2"] {
         cluster.send_with(&["single", "--partition", partition], partition.as_bytes());
@@ -110,16 +106,6 @@ fn consume_prints_the_other_partitions_if_one_is_down() {
     assert_eq!(follower.terminate(), Some(0));
 }
 
-/// A node that a test has started by hand. Dropping it kills the node.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
 /// Regression: the only replica of a partition was lost with its disk. `cluster compare` left the partition
 /// out, and exited with 0.
 #[test]
@@ -128,9 +114,8 @@ fn a_lost_partition_is_not_called_equal_or_healthy() {
     cluster.kill(node);
     let folder = cluster.dir().join(format!("node-{node}"));
     std::fs::remove_dir_all(folder.join("data")).unwrap();
-    let mut server = Command::new(Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd"));
-    server.arg("--config").arg(folder.join("config.toml")).arg("--join").stderr(Stdio::null());
-    let _node = Node(server.spawn().unwrap());
+    let _node =
+        Process::spawn(tidelogd().arg("--config").arg(folder.join("config.toml")).arg("--join")).unwrap();
 
     let loss_of = |health: &Value| health["findings"].as_array()?.iter().find_map(|one| one["loss"].as_u64());
     let health = cluster.wait_for(&["health"], "the loss is recorded", |health| loss_of(health).is_some());
@@ -149,7 +134,7 @@ fn a_lost_partition_is_not_called_equal_or_healthy() {
 
 #[test]
 fn events_are_followed_across_failovers_without_a_gap() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     let follower = cluster.follow(&["events", "--follow", "--json", "--count", "1000"]);
     let mut last = 0;
     for node in 0..3 {

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use crate::cluster::{output, tidelog};
+use crate::cluster::{output, program, tidelog};
 
 /// The administrator's home, and the root of a machine with the package.
 struct Machine(tempfile::TempDir);
@@ -54,7 +54,7 @@ fn a_bundle_is_installed_only_on_its_machine_and_never_over_another_node() {
     place.run("cluster install one/bundles/127.0.0.1.tar --root root").unwrap();
     let config = path("root/etc/tidelog/config.toml");
     assert_eq!(fs::metadata(config.with_file_name("node.key")).unwrap().permissions().mode() & 0o777, 0o640);
-    let server = std::path::Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd");
+    let server = program("tidelogd");
     let checked = output(Command::new(server).arg("--check-config").arg("--config").arg(&config));
     assert!(checked.status.success(), "{checked:?}");
 

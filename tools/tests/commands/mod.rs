@@ -1,4 +1,4 @@
-//! Commands for records and channels. Most tests share one cluster, and each uses its own channel.
+//! Commands for records and channels. Most tests need only one node.
 
 mod bench;
 mod clients;
@@ -25,7 +25,7 @@ fn line(name: &str) -> String {
 /// An interrupted producer reports the acknowledged records, and all of them are there.
 #[test]
 fn an_interrupted_producer_reports_the_acknowledged_records() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("interrupted", &[]);
     let mut producer = cluster.produce("interrupted", "100");
     producer.feed(split_lines(&flights(), 300).0);
@@ -48,7 +48,7 @@ fn an_interrupted_producer_reports_the_acknowledged_records() {
 /// Each wrong command has its own error with a code, and does not harm the cluster.
 #[test]
 fn wrong_commands_fail_with_a_code_and_harm_nothing() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("wrong", &[]);
     for (exit_code, arguments) in [
         (1, &["consume", "nowhere", "--until-end"][..]),
@@ -73,7 +73,7 @@ fn wrong_commands_fail_with_a_code_and_harm_nothing() {
 /// Regression: with its output on a full disk, a command printed an error and exited with 0.
 #[test]
 fn a_result_that_cannot_be_written_is_a_failure() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let full = rustix::fs::open("/dev/full", rustix::fs::OFlags::WRONLY, rustix::fs::Mode::empty()).unwrap();
     let listed = cluster.command(&["channel", "list"]).stdout(full).output().unwrap();
     assert!(listed.stderr.starts_with(b"error: E3409") && listed.status.code() == Some(1), "{listed:?}");
@@ -115,7 +115,7 @@ fn explain_prints_the_page_of_a_code_without_a_cluster() {
 /// The start, the limit and the output formats of `consume`.
 #[test]
 fn consume_starts_and_stops_as_its_flags_say() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("letters", &["--partitions", "1"]);
     let mut producer = cluster.produce("letters", "2");
     producer.feed(["x", "y", "z"].map(line).concat().as_bytes());
@@ -139,7 +139,7 @@ fn consume_starts_and_stops_as_its_flags_say() {
 /// Records with the same key keep their order, whatever their partition is.
 #[test]
 fn records_of_one_key_keep_their_order_across_partitions() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let input = flights();
     cluster.create("keys", &["--partitions", "4"]);
     let summary = cluster.send("keys", &input);
@@ -177,7 +177,7 @@ fn a_thousand_channels_are_created_at_once_and_a_used_name_is_reported() {
 
 #[test]
 fn headers_are_sent_and_shown_and_a_topic_is_a_channel_with_a_size() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("headers", &[]);
     cluster.send_with(&["headers", "-H", "source=a=b", "--header", "note=x\ty"], b"paid\n");
     assert_eq!(cluster.consume(&["headers", "--headers"]), b"source=a=b,note=x\\ty\tpaid\n");
@@ -192,7 +192,7 @@ fn headers_are_sent_and_shown_and_a_topic_is_a_channel_with_a_size() {
 
 #[test]
 fn up_and_status_show_the_addresses_and_raft_groups_only_on_request() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::start();
     let up = cluster.up();
     let [kafka, admin] = ["kafka", "admin"].map(|name| up["nodes"][0][name].as_str().unwrap());
     let (text, _) = cluster.printed(&["up", "--dir", cluster.text()]);

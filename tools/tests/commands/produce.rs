@@ -16,7 +16,7 @@ fn records(cluster: &Cluster, channel: &str) -> Vec<Value> {
 
 #[test]
 fn the_json_of_consume_makes_an_exact_copy() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let headers = json!([
         { "key": "z", "value": null }, { "key": "", "value": "" }, { "key": "z", "value_base64": "/w==" },
     ]);
@@ -47,7 +47,7 @@ fn the_json_of_consume_makes_an_exact_copy() {
 
 #[test]
 fn a_whole_input_is_one_record_and_no_flag_is_ignored() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("whole", &[]);
     cluster.send_with(&["whole", "--format", "whole", "--key", "k"], b"{\n}\n");
     for flags in [
@@ -66,7 +66,7 @@ fn a_whole_input_is_one_record_and_no_flag_is_ignored() {
 /// send the rest.
 #[test]
 fn an_invalid_line_does_not_hide_a_refused_record() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("keyed-only", &["--set", "cleanup.policy=compact"]);
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"{\"value\": \"no key\"}\n{\"val").unwrap();
@@ -78,7 +78,7 @@ fn an_invalid_line_does_not_hide_a_refused_record() {
 /// Regression: a channel had a record above its limit, because that was compressed. A copy to an equal channel refused it.
 #[test]
 fn a_copy_compresses_a_record_that_does_not_fit_otherwise() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("compressed", &[]);
     let values = ["a".to_owned(), "x".repeat(3_000_000), "b".to_owned()];
     let lines = values.each_ref().map(|value| json!({ "value": value }).to_string()).join("\n");

@@ -2,13 +2,13 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::process::{Command, Output};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Follower, number, output};
+use crate::cluster::{Cluster, Follower, Tuning, number, output, program};
+use crate::operations::recovery::lose_raft_log;
 
 pub(super) const NO_BACK_OFF: &str = "share.release.backoff.mode=off";
 
@@ -109,7 +109,7 @@ fn dead_letters_are_reported_and_listed_until_each_is_retried_or_discarded() {
 /// Regression: `retention.finished` removed the records of dead letters within seconds, and a retry skipped them all.
 #[test]
 fn a_retry_delivers_the_records_that_retention_has_removed_from_their_letters() {
-    let cluster = Cluster::configured("[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
+    let cluster = Cluster::configured(3, "[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
     cluster.create("jobs", &["--set", "retention.finished=true", "--set", "segment.bytes=65536"]);
     for job in 0..8 {
         cluster.send_with(&["jobs"], format!("{job} {}\n", "x".repeat(30_000)).as_bytes());
@@ -173,7 +173,7 @@ fn a_reset_that_one_queue_refuses_changes_no_other_queue() {
 
 #[test]
 fn a_retry_fails_while_a_queue_has_no_leader() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     cluster.create("jobs", &["--replicas", "1"]);
     let leader = cluster.leader();
     cluster.send_with(&["jobs"], b"a\n");
@@ -260,7 +260,7 @@ fn after_an_unsafe_recovery_a_queue_skips_no_record_and_writes_dead_letters() {
     cluster.up();
     assert_eq!(worked(&cluster, &["--max", "1"], "cat"), "open");
     cluster.kill(0);
-    cluster.lose_raft_log();
+    lose_raft_log(&cluster);
     cluster.down();
     cluster.json(&["cluster", "recover", "--data-dir", &data, "--accept-loss", "--yes"]);
     cluster.up();
@@ -330,7 +330,7 @@ fn a_worker_stops_when_nothing_reads_its_output() {
 
 #[test]
 fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     cluster.create("jobs", &[]);
     cluster.send_with(&["jobs"], b"long\nnext\n");
     configure(&cluster, &["share.record.lock.duration.ms=15000"]);
@@ -372,12 +372,10 @@ fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
 
 #[test]
 fn the_example_accepts_retries_and_rejects() {
-    let (cluster, example) =
-        (Cluster::of(1), Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("queue"));
-    assert!(example.exists(), "build the examples first: cargo build --workspace --bins");
+    let cluster = Cluster::of(1);
     cluster.create("mails", &[]);
 
-    let ran = output(Command::new(example).arg(cluster.dir().join("client.toml")).arg("mails"));
+    let ran = output(Command::new(program("queue")).arg(cluster.dir().join("client.toml")).arg("mails"));
 
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
     let mut lines: Vec<_> = str::from_utf8(&ran.stdout).unwrap().lines().collect();

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 
 #[test]
 fn consume_searches_all_partitions_and_prints_whole_records() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("searched", &["--partitions", "20", "--set", "max.message.bytes=4000000"]);
     let send = |lines: &str, header| {
         cluster.send_with(&["searched", "--key-column", "1", "--header", header], lines.as_bytes());
@@ -35,7 +35,7 @@ fn consume_searches_all_partitions_and_prints_whole_records() {
 /// Regression: only a search followed added partitions. Without conditions, the command silently left them out.
 #[test]
 fn consume_follows_added_partitions_without_conditions_too() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     cluster.create("widened", &["--partitions", "1"]);
     cluster.send_with(&["widened"], b"old\n");
     let follower = cluster.follow(&["consume", "widened", "--follow"]);

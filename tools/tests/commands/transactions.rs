@@ -9,7 +9,7 @@ use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
-use crate::cluster::{Cluster, Kafka};
+use crate::cluster::{Cluster, Kafka, eventually};
 
 /// Opens a transaction of `id` with two records in partition 0 of the channel `t`, and abandons it.
 pub(super) fn abandon(cluster: &Cluster, id: &str) {
@@ -19,12 +19,10 @@ pub(super) fn abandon(cluster: &Cluster, id: &str) {
         transaction_timeout_ms: 600_000,
         ..InitProducerIdRequest::default()
     });
-    let mut answers = (0..10_000).map(|_| {
+    let run = eventually("a new cluster supports transactions", || {
         let Response::InitProducerId(run) = kafka.ask(4, &init) else { panic!("another response") };
-        run
+        if run.error_code == ErrorCode::NONE { Ok(run) } else { Err(run.error_code) }
     });
-    let run =
-        answers.find(|run| run.error_code == ErrorCode::NONE).expect("a new cluster supports transactions");
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for value in [b"x", b"y"] {
         assert_eq!(builder.push(TimestampMs(1), None, Some(value), &[]), Ok(Pushed::Taken));

@@ -18,7 +18,7 @@ use serde_json::Value;
 use tidelog_client::{Client, ClientOptions, Profile, WorkerOptions};
 
 use super::queues::{NO_BACK_OFF, configure, worked};
-use crate::cluster::{Cluster, output};
+use crate::cluster::{Cluster, eventually, output};
 
 const UNIT: &str = include_str!("../../../packaging/worker/mail-worker.service");
 const DEPLOYMENT: &str = include_str!("../../../packaging/worker/deployment.yaml");
@@ -29,7 +29,7 @@ const SHORT_LOCK: &str = "share.record.lock.duration.ms=4000";
 const PRELUDE: &str = r#"await() { until [ -e "$1" ] || [ ! -e client.toml ]; do sleep 0.05; done; }"#;
 /// A job of three processes, which note their ids. One leaves the process group, and one clears its environment.
 const FAMILY: &str =
-    "setsid sleep 100 & echo $! >> pids; env -i sleep 100 & echo $! >> pids; echo $$ >> pids; wait";
+    "setsid sleep 1000 & echo $! >> pids; env -i sleep 1000 & echo $! >> pids; echo $$ >> pids; wait";
 
 fn cluster_with(records: &[u8], settings: &[&str]) -> Cluster {
     let cluster = Cluster::of(1);
@@ -50,23 +50,22 @@ fn command(wrapper: &[&str], cluster: &Cluster, flags: &[&str], script: &str) ->
 }
 
 /// A worker in a process group of its own. Dropping it kills the group.
-struct Service<'a> {
-    cluster: &'a Cluster,
+struct Service {
     child: Child,
 }
 
-impl<'a> Service<'a> {
-    fn start(cluster: &'a Cluster, flags: &[&str], script: &str) -> Self {
+impl Service {
+    fn start(cluster: &Cluster, flags: &[&str], script: &str) -> Self {
         Self::under(&[], cluster, flags, script)
     }
 
     /// Starts the worker through the command `wrapper`.
-    fn under(wrapper: &[&str], cluster: &'a Cluster, flags: &[&str], script: &str) -> Self {
-        Self::spawn(cluster, &mut command(wrapper, cluster, flags, script))
+    fn under(wrapper: &[&str], cluster: &Cluster, flags: &[&str], script: &str) -> Self {
+        Self::spawn(&mut command(wrapper, cluster, flags, script))
     }
 
-    fn spawn(cluster: &'a Cluster, command: &mut Command) -> Self {
-        Self { cluster, child: command.spawn().unwrap() }
+    fn spawn(command: &mut Command) -> Self {
+        Self { child: command.spawn().unwrap() }
     }
 
     fn pid(&self) -> Pid {
@@ -79,24 +78,18 @@ impl<'a> Service<'a> {
 
     #[track_caller]
     fn exit_code(mut self) -> Option<i32> {
-        wait_until(self.cluster, "the worker ends", || !runs(self.pid()));
+        eventually("the worker ends", || !runs(self.pid()));
         self.child.wait().unwrap().code()
     }
 }
 
-impl Drop for Service<'_> {
+impl Drop for Service {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             kill_process_group(self.pid(), Signal::KILL).unwrap_or_default();
             drop(self.child.wait());
         }
     }
-}
-
-/// Waits for a condition outside the cluster, which may be down.
-#[track_caller]
-fn wait_until(cluster: &Cluster, what: &str, condition: impl Fn() -> bool) {
-    cluster.wait_for(&["version"], what, |_| condition());
 }
 
 fn lines(cluster: &Cluster, file: &str) -> Vec<String> {
@@ -110,7 +103,7 @@ fn create(cluster: &Cluster, file: &str) {
 /// Waits until jobs have written `count` process ids to the file `pids`, and removes the file.
 #[track_caller]
 fn started(cluster: &Cluster, count: usize) -> Vec<Pid> {
-    wait_until(cluster, "the jobs start", || lines(cluster, "pids").len() >= count);
+    eventually("the jobs start", || lines(cluster, "pids").len() >= count);
     let pids =
         lines(cluster, "pids").iter().map(|line| Pid::from_raw(line.parse().unwrap()).unwrap()).collect();
     fs::remove_file(cluster.dir().join("pids")).unwrap();
@@ -139,8 +132,8 @@ fn guard_of(worker: Pid) -> Pid {
 }
 
 #[track_caller]
-fn wait_for_end(cluster: &Cluster, pids: &[Pid]) {
-    wait_until(cluster, "the job's processes end", || !pids.iter().copied().any(runs));
+fn wait_for_end(pids: &[Pid]) {
+    eventually("the job's processes end", || !pids.iter().copied().any(runs));
 }
 
 /// Regression: supervisord sends SIGTERM and then SIGKILL to the worker's process group. The job got neither, and wrote its
@@ -157,13 +150,13 @@ fn a_job_and_its_children_end_with_their_killed_worker() {
     kill_process_group(worker.pid(), Signal::TERM).unwrap();
     kill_process_group(worker.pid(), Signal::KILL).unwrap();
 
-    wait_for_end(&cluster, &[pids, vec![guard]].concat());
+    wait_for_end(&[pids, vec![guard]].concat());
 }
 
 #[test]
 fn the_job_of_a_paused_worker_has_ended_when_another_worker_gets_its_record() {
     let cluster = cluster_with(b"a\n", &[SHORT_LOCK]);
-    let worker = Service::start(&cluster, &[], "echo $$ >> pids; exec sleep 100");
+    let worker = Service::start(&cluster, &[], "echo $$ >> pids; exec sleep 1000");
     let job = started(&cluster, 1)[0];
 
     worker.signal(Signal::STOP);
@@ -184,7 +177,7 @@ fn a_worker_without_its_cluster_kills_the_job_and_goes_on_later() {
     let pids = started(&cluster, 3);
 
     cluster.signal(0, Signal::STOP);
-    wait_for_end(&cluster, &pids);
+    wait_for_end(&pids);
     cluster.signal(0, Signal::CONT);
 
     assert_eq!(worker.exit_code(), Some(0));
@@ -200,7 +193,7 @@ fn a_worker_without_its_guard_kills_its_jobs_and_returns_their_records() {
     kill_process(guard_of(worker.pid()), Signal::KILL).unwrap();
 
     assert_eq!(worker.exit_code(), Some(1));
-    wait_for_end(&cluster, &pids);
+    wait_for_end(&pids);
     assert_eq!(worked(&cluster, &[], "cat"), "a");
 }
 
@@ -214,7 +207,7 @@ fn a_job_has_its_whole_record_without_any_help_of_its_worker() {
 
     let _worker = Service::start(&cluster, &[], script);
 
-    wait_until(&cluster, "the job reads its value", || lines(&cluster, "seen") == ["500000 7"]);
+    eventually("the job reads its value", || lines(&cluster, "seen") == ["500000 7"]);
     let record: Value = serde_json::from_str(&lines(&cluster, "record")[0]).unwrap();
     assert_eq!(record["headers"], cluster.json(&["consume", "jobs"])["headers"]);
 }
@@ -223,7 +216,7 @@ fn a_job_has_its_whole_record_without_any_help_of_its_worker() {
 #[test]
 fn the_records_of_a_killed_worker_run_side_by_side_at_its_successor() {
     let cluster = cluster_with(b"1\n2\n3\n4\n5\n6\n", &[SHORT_LOCK]);
-    let killed = Service::start(&cluster, &["--jobs", "6"], "echo $$ >> pids; exec sleep 100");
+    let killed = Service::start(&cluster, &["--jobs", "6"], "echo $$ >> pids; exec sleep 1000");
     started(&cluster, 6);
     drop(killed);
 
@@ -239,7 +232,7 @@ fn the_records_of_a_killed_worker_run_side_by_side_at_its_successor() {
 #[test]
 fn a_busy_worker_fills_its_slots_again_after_another_one_has_run_the_suspect() {
     let cluster = cluster_with(b"a\n", &[SHORT_LOCK, "share.delivery.count.limit=2"]);
-    let killed = Service::start(&cluster, &[], "echo $$ >> pids; exec sleep 100");
+    let killed = Service::start(&cluster, &[], "echo $$ >> pids; exec sleep 1000");
     started(&cluster, 1);
     cluster.send_with(&["jobs"], b"long\n");
     let _busy = Service::start(&cluster, &["--jobs", "3"], "echo $$ >> pids; await never");
@@ -264,10 +257,8 @@ fn a_stalled_reader_of_the_output_fails_no_record() {
     full.set_nonblocking(false).unwrap();
     let flags = ["--json", "--until-empty"];
 
-    let worker = Service::spawn(
-        &cluster,
-        command(&[], &cluster, &flags, "echo $(cat) >> ran").stdout(OwnedFd::from(full)),
-    );
+    let worker =
+        Service::spawn(command(&[], &cluster, &flags, "echo $(cat) >> ran").stdout(OwnedFd::from(full)));
 
     cluster.wait_for(&["group", "describe", "jobs"], "the worker has no lock left", |group| {
         group["accepted"].as_u64() > Some(0) && group["locked"] == 0
@@ -305,7 +296,8 @@ fn a_signal_to_all_processes_fails_no_job_in_either_order() {
     let cluster = cluster_with(b"a\n", &[ONE_FAILURE]);
     for trap in [":", "trap 'exit 1' TERM"] {
         for is_worker_first in [true, false] {
-            let worker = Service::start(&cluster, &[], &format!("{trap}; sleep 100 & echo $$ >> pids; wait"));
+            let worker =
+                Service::start(&cluster, &[], &format!("{trap}; sleep 1000 & echo $$ >> pids; wait"));
             let job = started(&cluster, 1)[0];
             kill_process(guard_of(worker.pid()), Signal::TERM).unwrap();
 
@@ -315,9 +307,7 @@ fn a_signal_to_all_processes_fails_no_job_in_either_order() {
             } else {
                 kill_process_group(job, Signal::TERM).unwrap();
                 // The worker has seen the end of its job once it has reaped it.
-                while state(job).is_some() && runs(worker.pid()) {
-                    std::thread::yield_now();
-                }
+                eventually("the worker reaps its job", || state(job).is_none() || !runs(worker.pid()));
                 worker.signal(Signal::TERM);
             }
 
@@ -376,12 +366,11 @@ fn a_job_that_times_out_during_a_stop_has_not_failed() {
 fn under_timeout_a_job_finishes_and_only_a_later_signal_kills_it() {
     let cluster = cluster_with(b"a\nb\n", &[ONE_FAILURE]);
     let mut wrapped = command(&["timeout", "1h"], &cluster, &[], "echo $$ >> pids; await go; sleep 2");
-    let timeout =
-        Service::spawn(&cluster, wrapped.stderr(File::create(cluster.dir().join("errors")).unwrap()));
+    let timeout = Service::spawn(wrapped.stderr(File::create(cluster.dir().join("errors")).unwrap()));
     started(&cluster, 1);
     let (child, first) = (children(timeout.pid())[0], Instant::now());
     timeout.signal(Signal::ALARM);
-    wait_until(&cluster, "the stop begins", || lines(&cluster, "errors").concat().contains("stopping"));
+    eventually("the stop begins", || lines(&cluster, "errors").concat().contains("stopping"));
     // On a loaded machine, the second in which signals count as one may be nearly over.
     if first.elapsed() < Duration::from_millis(400) {
         kill_process(child, Signal::TERM).unwrap();
@@ -391,7 +380,7 @@ fn under_timeout_a_job_finishes_and_only_a_later_signal_kills_it() {
 
     let worker = Service::start(&cluster, &["--grace", "10m"], "echo $$ >> pids; await never");
     started(&cluster, 1);
-    wait_until(&cluster, "a later signal ends the worker", || {
+    eventually("a later signal ends the worker", || {
         worker.signal(Signal::INT);
         !runs(worker.pid())
     });
@@ -470,7 +459,7 @@ fn as_process_1_of_the_example_deployment_it_reaps_orphans_and_stops_on_sigterm(
     assert_eq!(children(init).len(), 3, "the worker and two orphans");
 
     create(&cluster, "orphans");
-    wait_until(&cluster, "the orphans are reaped", || children(init).len() == 1);
+    eventually("the orphans are reaped", || children(init).len() == 1);
     kill_process(init, Signal::TERM).unwrap();
     create(&cluster, "go");
 

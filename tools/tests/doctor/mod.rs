@@ -10,7 +10,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, flights, output, replicas_agree, tidelog};
+use crate::cluster::{Cluster, Tuning, flights, output, program, replicas_agree, tidelog};
 
 /// The report and the exit code.
 fn doctor(command: &mut Command) -> (Value, Option<i32>) {
@@ -94,7 +94,7 @@ fn segments_without_any_checkpoint_are_a_finding() {
 /// could not start had further acknowledged records.
 #[test]
 fn the_doctor_offers_no_recovery_while_a_node_that_cannot_start_has_segments() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     cluster.create("orders", &[]);
     cluster.send_with(&["orders"], b"paid\n");
     cluster.wait_until("all nodes have the record", |status| replicas_agree(status, 1));
@@ -122,7 +122,7 @@ fn a_refused_start_names_the_doctor_whose_command_then_helps() {
     let cluster = Cluster::of(1);
     cluster.down();
     let folder = cluster.dir().join("node-0");
-    let server = Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd");
+    let server = program("tidelogd");
     let advised = || {
         let refused = output(Command::new(&server).args(["--config", "config.toml"]).current_dir(&folder));
         let errors = String::from_utf8(refused.stderr).unwrap();

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::failed_with;
-use crate::cluster::{Cluster, Profile, output, replicas_agree, tidelog};
+use crate::cluster::{Cluster, Profile, eventually, output, replicas_agree, tidelog};
 
 /// The first byte of a TLS alert.
 const TLS_ALERT: u8 = 21;
@@ -26,7 +26,7 @@ pub(super) fn client(cluster: &Cluster, name: &str) -> Profile {
 /// Other nodes apply a change of permissions a moment later, so the test waits for its effect.
 #[test]
 fn a_client_has_the_permissions_that_an_administrator_gives() {
-    let cluster = Cluster::configured("[access]\nadmins = [\"client:client\"]\n");
+    let cluster = Cluster::configured(3, "[access]\nadmins = [\"client:client\"]\n");
     let app = client(&cluster, "app");
     cluster.create("orders", &[]);
     cluster.create("salaries", &[]);
@@ -73,7 +73,7 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
 /// Story: a node that had lost the others kept its old permissions for ever, and clients used them.
 #[test]
 fn a_node_that_is_cut_off_serves_only_administrators() {
-    let cluster = Cluster::configured("[access]\nadmins = [\"client:client\"]\n");
+    let cluster = Cluster::configured(3, "[access]\nadmins = [\"client:client\"]\n");
     let app = client(&cluster, "app");
     cluster.create("flights", &[]);
     cluster.json(&["acl", "add", "client:app", "read", "channel:flights"]);
@@ -85,7 +85,7 @@ fn a_node_that_is_cut_off_serves_only_administrators() {
 
     cluster.kill(1);
     cluster.kill(2);
-    cluster.wait_until("the node is cut off", |_| cluster.log(0).contains("E1273"));
+    eventually("the node is cut off", || cluster.log(0).contains("E1273"));
     let refused = output(&mut app.command(&read));
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.stdout.is_empty() && errors.contains("cannot confirm"), "no denial: {errors}");
@@ -148,7 +148,7 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
 /// was accepted already.
 #[test]
 fn a_client_of_the_dead_letter_channel_has_no_effect_on_retries() {
-    let cluster = Cluster::configured("[access]\nadmins = [\"client:client\"]\n");
+    let cluster = Cluster::configured(3, "[access]\nadmins = [\"client:client\"]\n");
     let shop = client(&cluster, "shop");
     let work = |script| cluster.printed(&["work", "payments", "--until-empty", "--", "sh", "-c", script]);
     cluster.create("payments", &[]);

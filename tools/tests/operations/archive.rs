@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::cluster::{Cluster, flights, number, output};
+use crate::cluster::{Cluster, eventually, flights, number, output};
 
 /// Whether a checkpoint in the store contains `text`.
 fn has_checkpoint_with(folder: &Path, text: &[u8]) -> bool {
@@ -70,9 +70,7 @@ fn a_restore_leaves_a_channel_alone_that_has_older_records_than_the_archive() {
     // The archive gets a checkpoint with the end of the log, but no segment: the only one has not ended.
     cluster.json(&["cursor", "set", "flights", "billing", "700"]);
     let is_archived = |name: &[u8]| has_checkpoint_with(store.path(), name);
-    cluster.wait_for(&["status"], "the archive has checkpoints", |_| {
-        is_archived(b"flights") && is_archived(b"billing")
-    });
+    eventually("the archive has checkpoints", || is_archived(b"flights") && is_archived(b"billing"));
 
     let refused = output(&mut cluster.command(&["restore", "--channel", "flights"]));
     assert!(

@@ -9,9 +9,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::by_hand::{Stopped, tidelogd};
 use super::restored_clients::archived_cluster;
-use crate::cluster::{Cluster, number, output};
+use crate::cluster::{Cluster, Process, number, output, tidelogd};
 
 /// Records with these numbers, as `send` takes them.
 pub(super) fn records(numbers: Range<u32>) -> Vec<u8> {
@@ -251,9 +250,9 @@ fn a_cluster_that_is_bootstrapped_again_leaves_the_archive_of_its_predecessor_al
     let node = cluster.dir().join("node-0");
     std::fs::remove_dir_all(node.join("data")).unwrap();
     std::fs::remove_file(cluster.dir().join("cluster.toml")).unwrap();
-    let _reborn = Stopped(
-        tidelogd().current_dir(node).args(["--config", "config.toml", "--bootstrap"]).spawn().unwrap(),
-    );
+    let _reborn =
+        Process::spawn(tidelogd().current_dir(node).args(["--config", "config.toml", "--bootstrap"]))
+            .unwrap();
 
     cluster.create("debug", &[]);
     cluster.send("debug", &records(500..800));

@@ -1,46 +1,15 @@
 //! Clusters that `tidelog up` did not create, with the configurations from docs/operations/grow.md
 //! and replace.md.
 
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value;
 
 use super::members::{is_stable, state};
-use crate::cluster::{Ports, Profile, output, pid_in, tidelog};
+use crate::cluster::{Process, Profile, Sandbox, output, tidelog, tidelogd};
 
-/// The server next to the program under test.
-pub(super) fn tidelogd() -> Command {
-    let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd"));
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command
-}
-
-/// A process that is killed when its test ends.
-pub(super) struct Stopped(pub(super) Child);
-
-impl Stopped {
-    fn start(arguments: &[&str]) -> Self {
-        Self(tidelogd().args(arguments).spawn().unwrap())
-    }
-}
-
-impl Drop for Stopped {
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-/// Kills the node that `add-node` started in a folder of its own.
-struct StoppedNode(PathBuf);
-
-impl Drop for StoppedNode {
-    fn drop(&mut self) {
-        if let Some(pid) = pid_in(&self.0) {
-            rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap_or_default();
-        }
-    }
+fn start_server(arguments: &[&str]) -> Process {
+    Process::spawn(tidelogd().args(arguments)).unwrap()
 }
 
 /// Waits until `nodes` nodes are active and ready, and no change is in progress.
@@ -85,16 +54,14 @@ fn adapted(mut text: String, changes: &[(&str, &str)]) -> String {
 /// instead of returning.
 #[test]
 fn a_node_without_a_configuration_grows_to_three_and_can_be_replaced() {
-    let ports = Ports::reserve();
-    let base_port = ports.first().to_string();
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Sandbox::default();
+    let base_port = dir.base_port().to_string();
     let (data, first) = (dir.path().join("data"), dir.path().join("node-0"));
-    let bare = Stopped::start(&["--base-port", &base_port, "--data-dir", data.to_str().unwrap()]);
+    let bare = start_server(&["--base-port", &base_port, "--data-dir", data.to_str().unwrap()]);
     let profile = Profile(data.join("client.toml"));
     profile.create("flights", &[]);
     let ca = data.join("tls");
     let folders: Vec<_> = (1..3).map(|node| dir.path().join(format!("node-{node}"))).collect();
-    let _nodes: Vec<_> = folders.iter().cloned().map(StoppedNode).collect();
     for folder in &folders {
         let (folder, ca) = (folder.to_str().unwrap(), ca.to_str().unwrap());
         let add = ["cluster", "add-node", "--node-dir", folder, "--ca", ca, "--base-port", &base_port];
@@ -129,12 +96,12 @@ fn a_node_without_a_configuration_grows_to_three_and_can_be_replaced() {
     let config = first.join("config.toml");
     std::fs::write(&config, text).unwrap();
     let config = config.to_str().unwrap();
-    let configured = Stopped::start(&["--config", config]);
+    let configured = start_server(&["--config", config]);
     until_stable(&profile, 3);
 
     drop(configured);
     std::fs::remove_dir_all(&data).unwrap();
-    let _replaced = Stopped::start(&["--config", config, "--join"]);
+    let _replaced = start_server(&["--config", config, "--join"]);
     let status = until_stable(&profile, 3);
     assert_eq!(status.pointer("/nodes").and_then(Value::as_array).map(Vec::len), Some(3), "{status}");
     until_equal(&profile, 2);
@@ -145,8 +112,7 @@ fn a_node_without_a_configuration_grows_to_three_and_can_be_replaced() {
 /// The page named only four keys. With these alone, no node starts that other machines can reach.
 #[test]
 fn a_node_on_another_address_joins_with_the_configuration_of_the_page() {
-    let ports = Ports::reserve();
-    let dir = tempfile::tempdir().unwrap();
+    let dir = Sandbox::default();
     let page = configuration(1);
     let as_it_stands = dir.path().join("page.toml");
     std::fs::write(&as_it_stands, &page).unwrap();
@@ -162,7 +128,7 @@ fn a_node_on_another_address_joins_with_the_configuration_of_the_page() {
     for holder in [["--node", "0"], ["--node", "1"], ["--client", "client"]] {
         certs(&[&["issue"][..], &holder].concat());
     }
-    let base = ports.first();
+    let base = dir.base_port();
     let port = |place: u16| (base + place).to_string();
     let ports = [("7400", port(0)), ("7401", port(1)), ("7411", port(11)), ("7413", port(13))];
     let ports = ports.each_ref().map(|(from, to)| (*from, to.as_str()));
@@ -184,9 +150,9 @@ fn a_node_on_another_address_joins_with_the_configuration_of_the_page() {
     };
     let (first_config, joining) = (write("node-0.toml", &first_config), write("node-1.toml", &joining));
     let profile = Profile(write("client.toml", &profile));
-    let _first = Stopped::start(&["--config", first_config.to_str().unwrap(), "--bootstrap"]);
+    let _first = start_server(&["--config", first_config.to_str().unwrap(), "--bootstrap"]);
     profile.create("flights", &[]);
-    let _second = Stopped::start(&["--config", joining.to_str().unwrap(), "--join"]);
+    let _second = start_server(&["--config", joining.to_str().unwrap(), "--join"]);
     let status = until_stable(&profile, 2);
     let native = status.pointer("/nodes/1/native").and_then(Value::as_str).unwrap();
     assert!(native.starts_with("127.0.1.2:"), "{status}");

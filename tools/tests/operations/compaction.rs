@@ -1,12 +1,10 @@
 //! docs/operations/compaction.md: all nodes keep the last record of each key, deleted keys disappear, and an
 //! archive restores a compacted channel.
 
-use std::time::Instant;
-
 use serde_json::Value;
 
 use super::backups::objects;
-use crate::cluster::{Cluster, Profile, TIMEOUT, flights, number, output, split_lines};
+use crate::cluster::{Cluster, Profile, eventually, flights, number, output, split_lines};
 
 const COMPACTED: [&str; 7] = [
     "--compact",
@@ -24,15 +22,13 @@ type Records = Vec<(String, Option<String>, u64)>;
 /// Repeats the command until it succeeds.
 fn records(profile: &Profile, node: &str) -> Records {
     let arguments = ["consume", "carriers", "--until-end", "--json", "--node", node];
-    let deadline = Instant::now() + TIMEOUT;
-    let printed = loop {
+    let printed = eventually("the node returns its records", || {
         let consumed = output(&mut profile.command(&arguments));
         if consumed.status.success() {
-            break consumed.stdout;
+            return Ok(consumed.stdout);
         }
-        let errors = String::from_utf8_lossy(&consumed.stderr);
-        assert!(Instant::now() < deadline, "{arguments:?}: {errors}{}", profile.logs());
-    };
+        Err(format!("{}{}", String::from_utf8_lossy(&consumed.stderr), profile.logs()))
+    });
     let lines = printed.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let record = |line: &[u8]| {
         let record: Value = serde_json::from_slice(line).unwrap();
@@ -67,7 +63,7 @@ fn segments(cluster: &Cluster) -> Vec<u64> {
 fn begin_segment(cluster: &Cluster) {
     let mark = || number(&cluster.send("carriers", b"a mark,,,,,,,,,mark\n"), "/first_offset");
     let first = mark();
-    cluster.wait_until("a mark begins a segment", |_| {
+    eventually("a mark begins a segment", || {
         let marks = first..=mark();
         segments(cluster).iter().any(|base| marks.contains(base))
     });
@@ -76,14 +72,14 @@ fn begin_segment(cluster: &Cluster) {
 /// Lets the nodes compact all records so far, and waits until each returns exactly `expected`.
 fn wait_for_records(cluster: &Cluster, nodes: &[&str], expected: &Records) {
     begin_segment(cluster);
-    cluster.wait_until("the nodes have only the last records", |_| {
+    eventually("the nodes have only the last records", || {
         nodes.iter().all(|node| without_marks(records(cluster, node)) == *expected)
     });
 }
 
 /// Waits until node 0 has deleted all segments up to the offset `last`.
 fn wait_for_removal(cluster: &Cluster, last: u64) {
-    cluster.wait_until("only the archive has the records", |_| {
+    eventually("only the archive has the records", || {
         // A replica that has lagged needs new entries for the checkpoints that release the files.
         cluster.printed(&["cursor", "set", "carriers", "reader", "0"]);
         segments(cluster).iter().all(|base| *base > last)
@@ -95,7 +91,7 @@ fn wait_for_removal(cluster: &Cluster, last: u64) {
 #[test]
 fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     // The removal of a tombstone takes a dozen passes. With the default of 5 s, that is as long as a test waits.
-    let cluster = Cluster::configured("[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
+    let cluster = Cluster::configured(3, "[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
     cluster.create("carriers", &COMPACTED);
     let flights = flights();
     let nodes = ["0", "1", "2"];
@@ -139,7 +135,7 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     let cluster = Cluster::start();
     let restored = cluster.json(&["restore", "--from", &url]);
     // Node 0 may be behind the leader.
-    cluster.wait_until("node 0 has the last record", |_| kept(&cluster).last() == archived.last());
+    eventually("node 0 has the last record", || kept(&cluster).last() == archived.last());
     assert_eq!(kept(&cluster), archived, "{restored}");
 }
 
@@ -150,7 +146,7 @@ fn an_idle_channel_is_compacted() {
     let cluster = Cluster::of(1);
     cluster.create("carriers", &["--compact", "--segment-bytes", "64KiB"]);
     cluster.send("carriers", &flights());
-    cluster.wait_until("the first record is gone", |_| {
+    eventually("the first record is gone", || {
         records(&cluster, "0").first().is_some_and(|first| first.2 > 0)
     });
 }

@@ -53,7 +53,7 @@ pub(super) fn embedded(dir: &Path, batches: u64, start: u64) {
 /// nothing. An import of another log is refused.
 #[test]
 fn an_embedded_log_becomes_a_channel_with_the_same_chain() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let (data, other) = (dir.path().join("data"), dir.path().join("other"));
     std::fs::create_dir(&data).unwrap();
@@ -99,7 +99,7 @@ fn a_producer_after_an_import_is_not_taken_for_one_of_the_source() {
 /// Records of a trimmed log got new offsets. With their old cursors, consumers silently skipped records.
 #[test]
 fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_channel() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     embedded(dir.path(), 600, 1_501);
     let import = ["import", "trimmed", "--data-dir", dir.path().to_str().unwrap()];
@@ -117,15 +117,12 @@ fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_cha
 
 /// Three nodes. Their checkpoints have the first of four records, and their raft logs refer to the others.
 fn with_three_records_after_the_checkpoint() -> Cluster {
-    let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
+    let cluster = Cluster::configured(3, "[checkpoint]\nseconds = 3600\n");
     cluster.create("flights", &[]);
     cluster.send_with(&["flights"], b"record one\n");
     cluster.wait_until("all replicas have it", |status| replicas_agree(status, 1));
     cluster.down();
-    for path in (0..3).map(|node| cluster.dir().join(format!("node-{node}/config.toml"))) {
-        let config = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(&path, config.replace("[raft]\n", "[raft]\nwrite_ahead_bytes = \"1\"\n")).unwrap();
-    }
+    cluster.configure("[raft]\nwrite_ahead_bytes = 1\n");
     cluster.up();
     for line in ["record two\n", "record three\n", "record four\n"] {
         cluster.send_with(&["flights"], line.as_bytes());
@@ -293,7 +290,7 @@ fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
 /// Regression: copies without unproven records, like those of release 0.1.0, were not compared. The newer checkpoint won.
 #[test]
 fn a_copy_without_unproven_records_is_continued_by_a_longer_one_that_shares_its_last_batch() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let (short, long) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     embedded(short.path(), 100, 3);
     embedded(long.path(), 200, 0);
@@ -399,7 +396,7 @@ pub(super) fn segment(dir: &Path) -> PathBuf {
 /// records.
 #[test]
 fn an_import_skips_and_reports_damage_that_no_copy_can_repair() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     embedded(dir.path(), 100, 0);
     let path = segment(&dir.path().join("logs"));
@@ -426,7 +423,7 @@ fn an_import_skips_and_reports_damage_that_no_copy_can_repair() {
 /// records.
 #[test]
 fn a_stream_is_imported_resumed_and_compared() {
-    let cluster = Cluster::shared();
+    let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     let all = flights();
     let (part, _) = split_lines(&all, 700);
@@ -449,7 +446,7 @@ fn a_stream_is_imported_resumed_and_compared() {
 /// Regression: after a trim into a batch, a repeated import waited for 60 s, and then blamed replicas that were complete.
 #[test]
 fn an_import_of_lines_into_a_trimmed_partition_says_that_it_cannot_compare() {
-    let (cluster, dir) = (Cluster::shared(), tempfile::tempdir().unwrap());
+    let (cluster, dir) = (Cluster::of(1), tempfile::tempdir().unwrap());
     let file = dir.path().join("lines");
     std::fs::write(&file, "line\n".repeat(10)).unwrap();
     let import = ["import", "shortened", "--file", file.to_str().unwrap()];

@@ -104,7 +104,7 @@ fn a_dump_says_how_the_transaction_of_a_record_has_ended() {
 /// Such a log could not be imported.
 #[test]
 fn an_import_of_a_kafka_log_omits_aborted_records_and_keeps_offsets() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::of(1);
     let dir = tempfile::tempdir().unwrap();
     kafka_log(dir.path());
     let import = ["import", "copy", "--data-dir", dir.path().to_str().unwrap()];

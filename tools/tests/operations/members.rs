@@ -5,7 +5,7 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use super::Stream;
-use crate::cluster::{Cluster, flights, number, output, split_lines};
+use crate::cluster::{Cluster, Process, Tuning, eventually, flights, number, output, split_lines};
 
 /// The node's state in `cluster status`.
 pub(super) fn state(status: &Value, node: u64) -> Option<&str> {
@@ -31,13 +31,13 @@ fn wait_for_state(cluster: &Cluster, node: u64, expected: &str) -> Value {
 /// Before that, the removal of the only node is refused with a reason, and nothing is changed.
 #[test]
 fn a_cluster_grows_from_one_node_to_three_under_load() {
-    let cluster = Cluster::of(1);
+    let cluster = Cluster::tuned(1, Tuning::Failovers);
     let refused = cluster.refused(1, &["cluster", "remove-node", "0", "--dir", cluster.text()]);
     assert!(refused.contains("E2123") && refused.contains("is the only node"), "{refused}");
     wait_for_state(&cluster, 0, "active");
     let mut stream = Stream::begin(&cluster);
     for node in 1..3 {
-        let added = cluster.json(&["cluster", "add-node", "--dir", cluster.text()]);
+        let added = cluster.add_node();
         assert_eq!(number(&added, "/node"), node);
         stream.go_on(500);
     }
@@ -75,7 +75,7 @@ fn a_removal_is_cancelled_repeated_and_refused_for_a_replica_count() {
     let mut node = 3;
     let mut number_text = node.to_string();
     while !is_cancelled(&cluster, &["cluster", "remove-node", &number_text, "--dir", cluster.text()], node) {
-        node = number(&cluster.json(&["cluster", "add-node", "--dir", cluster.text()]), "/node");
+        node = number(&cluster.add_node(), "/node");
         cluster.json(&["cluster", "rebalance", "--wait", "--change-seconds", "120"]);
         number_text = node.to_string();
     }
@@ -107,7 +107,7 @@ fn a_removal_is_cancelled_repeated_and_refused_for_a_replica_count() {
 /// nodes.
 #[test]
 fn a_node_whose_disk_is_lost_is_replaced_and_filled_from_the_others() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     let mut stream = Stream::begin(&cluster);
     let replicas = |status: &Value, node: u64| -> Vec<u64> {
         let groups = status.pointer("/groups").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -157,12 +157,17 @@ fn the_only_voter_of_two_nodes_is_replaced_without_losing_a_record() {
 fn interrupted(cluster: &Cluster, node: u64, arguments: &[&str]) {
     let record = || std::fs::read_to_string(cluster.dir().join(format!("node-{node}/process.toml"))).ok();
     let before = record();
-    let mut command = cluster.command(arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    while record() == before {
-        assert!(command.try_wait().unwrap().is_none(), "{arguments:?} ended at once");
-    }
-    command.kill().unwrap();
-    command.wait().unwrap();
+    // The command waits for its node, and the node waits for the end of the command.
+    let server = cluster.server("held", "until rm ../go 2>/dev/null; do sleep 0.05; done");
+    let mut command = cluster.command(arguments);
+    command.args(["--tidelogd", &server]).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut command = Process::spawn(&mut command).unwrap();
+    eventually("the command records a new process", || {
+        assert_eq!(command.status().unwrap(), None, "{arguments:?} has ended by itself");
+        record() != before
+    });
+    drop(command);
+    std::fs::write(cluster.dir().join("go"), "").unwrap();
     wait_for_state(cluster, node, "active");
 }
 
@@ -172,7 +177,7 @@ fn interrupted(cluster: &Cluster, node: u64, arguments: &[&str]) {
 /// directory for the new one. It left the unreliable directory in place and reported success.
 #[test]
 fn a_node_can_be_replaced_after_interrupted_commands() {
-    let cluster = Cluster::of(1);
+    let cluster = Cluster::tuned(1, Tuning::Failovers);
     cluster.create("flights", &[]);
     let replace = ["cluster", "replace-node", "1", "--dir", cluster.text()];
     interrupted(&cluster, 1, &["cluster", "add-node", "--dir", cluster.text()]);

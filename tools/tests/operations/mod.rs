@@ -16,7 +16,7 @@ mod kafka_log;
 mod members;
 mod outcomes;
 mod rebalance;
-mod recovery;
+pub(crate) mod recovery;
 mod recreated;
 pub(crate) mod restored_clients;
 mod settings;

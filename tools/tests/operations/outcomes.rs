@@ -10,10 +10,7 @@ use crate::cluster::{Cluster, Profile};
 
 /// One node, and a client without permissions.
 fn with_limited_client() -> (Cluster, Profile) {
-    let cluster = Cluster::of(1);
-    cluster.down();
-    cluster.configure("[access]\nadmins = [\"client:client\"]\n");
-    cluster.up();
+    let cluster = Cluster::configured(1, "[access]\nadmins = [\"client:client\"]\n");
     let app = client(&cluster, "app");
     (cluster, app)
 }

@@ -13,7 +13,7 @@ fn a_paused_cluster_is_not_called_balanced_and_fills_its_new_node_afterwards() {
         cluster.json(&["cluster", "rebalance", "--pause", "--bandwidth", "8MiB", "--rebuild-after", "15m"]);
     let expected = json!({ "paused": true, "copy_bytes_per_second": 8 << 20, "rebuild_after_ms": 900_000 });
     assert_eq!(set["settings"], expected);
-    cluster.json(&["cluster", "add-node", "--dir", cluster.text()]);
+    cluster.add_node();
     let refused = cluster.refused(4, &["cluster", "rebalance", "--wait", "--change-seconds", "120"]);
     assert!(refused.contains("E3477") && refused.contains("--resume"), "{refused}");
 

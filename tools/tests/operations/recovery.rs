@@ -4,35 +4,34 @@
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
-use std::time::Instant;
 
 use serde_json::Value;
 
 use super::failed_with;
-use crate::cluster::{Cluster, TIMEOUT, flights, number, output, replicas_agree, split_lines, tidelog};
+use crate::cluster::{
+    Cluster, Tuning, eventually, flights, number, output, replicas_agree, split_lines, tidelog,
+};
 
 /// The channel's generation.
 fn generation(cluster: &Cluster) -> u64 {
     number(&cluster.json(&["channel", "describe", "flights"]), "/generation")
 }
 
-impl Cluster {
-    /// Overwrites the raft log of the only node, which must be down. Starts it, and waits until it asks for a recovery.
-    pub(crate) fn lose_raft_log(&self) {
-        for file in std::fs::read_dir(self.dir().join("node-0/data/raft")).unwrap() {
-            let file = file.unwrap();
-            if file.file_type().unwrap().is_file() {
-                let len = usize::try_from(file.metadata().unwrap().len()).unwrap();
-                std::fs::write(file.path(), vec![0xa5; len]).unwrap();
-            }
+/// Overwrites the raft log of the only node, which must be down. Starts it, and waits until it asks for a recovery.
+pub(crate) fn lose_raft_log(cluster: &Cluster) {
+    for file in std::fs::read_dir(cluster.dir().join("node-0/data/raft")).unwrap() {
+        let file = file.unwrap();
+        if file.file_type().unwrap().is_file() {
+            let len = usize::try_from(file.metadata().unwrap().len()).unwrap();
+            std::fs::write(file.path(), vec![0xa5; len]).unwrap();
         }
-
-        // The command can be repeated, so each attempt waits only a short time.
-        let up = ["up", "--dir", self.text(), "--wait-seconds", "1"];
-        self.wait_for(&up, "the node says what to do", |answer| {
-            failed_with(answer, "cluster recover --accept-loss")
-        });
     }
+
+    // The command can be repeated, so each attempt waits only a short time.
+    let up = ["up", "--dir", cluster.text(), "--wait-seconds", "1"];
+    cluster.wait_for(&up, "the node says what to do", |answer| {
+        failed_with(answer, "cluster recover --accept-loss")
+    });
 }
 
 /// A single node whose raft log cannot be read serves its records, but accepts none. It continues
@@ -51,7 +50,7 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     cluster.send("flights", split_lines(rest, 500).0);
     cluster.kill(0);
     let data = cluster.dir().join("node-0/data");
-    cluster.lose_raft_log();
+    lose_raft_log(&cluster);
     let kept = cluster.consume_from(0);
     assert!(kept.len() >= first.len() && input.starts_with(&kept), "it serves its records, but accepts none");
     cluster.wait_for(&["cluster", "status"], "no group accepts records", |status| {
@@ -90,7 +89,7 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
 /// status`, the first step of the page, failed with a timeout.
 #[test]
 fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
     let input = flights();
     let (first, rest) = split_lines(&input, 1_000);
     cluster.create("flights", &[]);
@@ -147,7 +146,7 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
 /// The command ignored their halted replicas, and continued on the node without the records.
 #[test]
 fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_records() {
-    let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
+    let cluster = Cluster::configured(3, "[checkpoint]\nseconds = 3600\n");
     let data = |node: u64| cluster.dir().join(format!("node-{node}/data"));
     let flights = flights();
     let (all, _) = split_lines(&flights, 9);
@@ -157,10 +156,7 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     cluster.kill(0);
     input.split_inclusive(|byte| *byte == b'\n').for_each(|line| drop(cluster.send("flights", line)));
     for node in [1, 2] {
-        let deadline = Instant::now() + TIMEOUT;
-        while cluster.consume_from(node) != input {
-            assert!(Instant::now() < deadline, "node {node} applies all records");
-        }
+        eventually("the node applies all records", || cluster.consume_from(node) == input);
     }
     for node in [1, 2] {
         cluster.kill(node);
@@ -273,7 +269,7 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
     let saved = tempfile::tempdir().unwrap();
     let data = saved.path().join("data");
     let log = {
-        let cluster = Cluster::start();
+        let cluster = Cluster::tuned(3, Tuning::Failovers);
         cluster.create("flights", &[]);
         cluster.create("flights-again", &[]);
         cluster.send("flights", &input);

@@ -8,7 +8,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_messages::protocol;
 
-use crate::cluster::{Cluster, Kafka, output};
+use crate::cluster::{Cluster, Kafka, eventually, output};
 
 /// Sends the first message of a login. Returns the answer, unless the node refuses the login.
 fn begin_login(cluster: &Cluster, mechanism: &str, message: String) -> Option<String> {
@@ -141,7 +141,7 @@ fn commit(cluster: &Cluster, commits: &[Commit]) {
         topics: commits.iter().cloned().map(topic).collect(),
         ..OffsetCommitRequest::default()
     });
-    cluster.wait_for(&["status"], "the coordinator accepts the commit", |_| {
+    eventually("the coordinator accepts the commit", || {
         let Response::OffsetCommit(answer) = Kafka::connect(cluster).ask(7, &request) else { return false };
         answer.topics.iter().flat_map(|topic| &topic.partitions).all(|at| at.error_code == ErrorCode::NONE)
     });

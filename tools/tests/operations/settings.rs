@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, flights, number, split_lines};
+use crate::cluster::{Cluster, eventually, flights, number, split_lines};
 
 /// Value of a setting, and whether the nodes act on it.
 fn setting(described: &Value, name: &str) -> (String, bool) {
@@ -52,7 +52,7 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
     let [start, end] =
         ["log_start", "high_watermark"].map(|at| number(&described, &format!("/partitions/0/{at}")));
     assert!(end - start >= 500, "{start}..{end}");
-    cluster.wait_until("the node logs the removal", |_| cluster.log(0).contains("removed old records"));
+    eventually("the node logs the removal", || cluster.log(0).contains("removed old records"));
 
     let refused = cluster.refused(2, &["channel", "configure", "orders", "--retention-age", "-5d"]);
     assert!(["--retention-age", "-5d", "above 0"].iter().all(|part| refused.contains(part)), "{refused}");

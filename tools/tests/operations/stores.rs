@@ -4,7 +4,7 @@
 use std::net::TcpListener;
 
 use super::restored_clients::archived_cluster;
-use crate::cluster::{Cluster, flights, output, tidelog};
+use crate::cluster::{Cluster, eventually, flights, output, tidelog};
 
 /// Story: `tidelog up` said "ready" although the URL had a typing error, and nothing was ever archived.
 #[test]
@@ -59,10 +59,7 @@ fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
     let up = output(cluster.command(&["up", "--dir", cluster.text()]).envs(settings));
     assert!(up.status.success(), "{}", String::from_utf8_lossy(&up.stderr));
     silent.set_nonblocking(true).unwrap();
-    let waiting = std::cell::RefCell::new(Vec::new());
-    cluster.wait_until("the node waits for the store", |_| {
-        silent.accept().map(|request| waiting.borrow_mut().push(request)).is_ok()
-    });
+    let _waiting = eventually("the node waits for the store", || silent.accept());
     cluster.send("flights", &flights());
     assert!(cluster.consume(&["flights", "--until-end"]) == flights().repeat(2));
     assert_eq!(cluster.down()["nodes"][0]["outcome"], "stopped");

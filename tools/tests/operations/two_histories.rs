@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::backups::{incomplete, objects, records};
 use super::restored_clients::archived_cluster;
-use crate::cluster::{Cluster, output};
+use crate::cluster::{Cluster, eventually, output};
 
 /// A cluster, its store and the URL of that. The backups have these segments:
 /// ```text
@@ -96,7 +96,7 @@ fn backups_and_consumers_name_the_gap_in_records_that_only_the_archive_has() {
     let (cluster, store, _) = recovered_cluster();
     cluster.configure_channel("orders", &["--local-retention-age", "1s"]);
     let logs = cluster.dir().join("node-0/data/logs");
-    cluster.wait_until("only the archive has the records", |_| objects(&logs, "00100.seg").is_empty());
+    eventually("only the archive has the records", || objects(&logs, "00100.seg").is_empty());
     lose_second_segment(store.path());
 
     let refused = cluster.refused(1, &["backup"]);

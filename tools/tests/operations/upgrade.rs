@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 use tidelog_engine::replica::{Checkpoint, Engine};
@@ -16,19 +15,11 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION, TEST_CURSOR};
 
 use super::{Stream, failed_with};
-use crate::cluster::{Cluster, flights, output, tidelog};
+use crate::cluster::{Cluster, Tuning, eventually, flights, output, tidelog};
 
 /// A server program that supports apply versions up to this one.
-fn release(dir: &Path, version: u16) -> PathBuf {
-    let (script, program) = (dir.join("script"), dir.join(format!("tidelogd-{version}")));
-    let server = Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd");
-    let text = format!("#!/bin/sh\nexec {} --raft-apply-version-max {version} \"$@\"\n", server.display());
-    std::fs::write(&script, text).unwrap();
-    // Another process writes the program. If this one did, a command that another test starts at
-    // the same time could keep the file open for a moment, and nothing could run it.
-    let installed = output(Command::new("install").arg("-m").arg("755").arg(&script).arg(&program));
-    assert!(installed.status.success(), "{installed:?}");
-    program
+fn release(cluster: &Cluster, version: u16) -> String {
+    cluster.server(&version.to_string(), &format!("export TIDELOG_RAFT_APPLY_VERSION_MAX={version}"))
 }
 
 /// Whether these are the newest apply versions that the nodes support.
@@ -46,12 +37,10 @@ fn support(status: &Value, expected: [u64; 3]) -> bool {
 /// halted.
 #[test]
 fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refused() {
-    let programs = tempfile::tempdir().unwrap();
-    let old = release(programs.path(), APPLY_VERSION);
-    let old = old.to_str().unwrap();
-    let new = release(programs.path(), TEST_APPLY_VERSION);
-    let new = new.to_str().unwrap();
-    let cluster = Cluster::with(3, &["--tidelogd", old]);
+    let cluster = Cluster::stopped(3, Tuning::Failovers);
+    let old = &*release(&cluster, APPLY_VERSION);
+    let new = &*release(&cluster, TEST_APPLY_VERSION);
+    cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", old]);
     let mut stream = Stream::begin(&cluster);
     cluster.kill(0);
     cluster.up();
@@ -131,19 +120,17 @@ fn assert_refused(cluster: &Cluster, command: &[&str], words: &[&str]) {
 /// Then it kept running with halted replicas.
 #[test]
 fn an_old_release_refuses_a_newer_apply_version_before_it_changes_a_byte() {
-    let programs = tempfile::tempdir().unwrap();
-    let [old, new] = [APPLY_VERSION, TEST_APPLY_VERSION].map(|version| release(programs.path(), version));
-    let [old, new] = [&old, &new].map(|program| program.to_str().unwrap());
-    let cluster = Cluster::with(1, &["--tidelogd", old]);
+    let cluster = Cluster::stopped(1, Tuning::Alone);
+    let old = &*release(&cluster, APPLY_VERSION);
+    let new = &*release(&cluster, TEST_APPLY_VERSION);
+    cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", old]);
     cluster.create("flights", &[]);
     cluster.send("flights", &flights());
     cluster.down();
-    let config = cluster.dir().join("node-0/config.toml");
-    let rarely = format!("{}\n[checkpoint]\nseconds = 86400\n", std::fs::read_to_string(&config).unwrap());
-    std::fs::write(config, rarely).unwrap();
+    cluster.configure("[checkpoint]\nseconds = 86400\n");
     cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", new]);
     let data = cluster.dir().join("node-0/data");
-    cluster.wait_until("a checkpoint has the new apply version", |_| {
+    eventually("a checkpoint has the new apply version", || {
         let mut kept = Engine::peek_checkpoints(&OsStorage, &data);
         kept.any(|(_, read)| read.is_ok_and(|read| read.apply_version == TEST_APPLY_VERSION))
     });

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -23,7 +22,7 @@ use tidelog_tls::Authority;
 use tidelog_tools::local::{Layout, Shape};
 use tidelog_wire::ids::ClusterId;
 
-use crate::cluster::{Cluster, Kafka, TIMEOUT, number, output};
+use crate::cluster::{Cluster, Kafka, eventually, number, output, program};
 use crate::operations::restored_clients::{logs_in, require_logins};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -115,17 +114,13 @@ fn agrees(found: &Value, expected: &Value) -> bool {
 /// Runs the command of each check, and compares what it prints. On a busy machine a node may answer late, so it
 /// repeats a command that differs.
 fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
-    let deadline = Instant::now() + TIMEOUT;
     for Check { command, prints } in checks {
-        loop {
+        eventually(&format!("{command:?} prints {prints}"), || {
             let ended = output(cluster.command(&["--json"]).args(command));
             let objects = serde_json::Deserializer::from_slice(&ended.stdout).into_iter::<Value>();
             let found = Value::Array(objects.map(Result::unwrap).collect());
-            if ended.status.success() && agrees(&found, prints) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{command:?}\nfound    {found}\nexpected {prints}");
-        }
+            if ended.status.success() && agrees(&found, prints) { Ok(()) } else { Err(found) }
+        });
     }
 }
 
@@ -219,7 +214,7 @@ fn the_golden_files_and_samples_of_a_release_never_change() {
 /// Other tests compare both reference pages with the code.
 #[test]
 fn the_configuration_keys_and_metrics_of_every_release_still_exist() {
-    let server = Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd");
+    let server = program("tidelogd");
     let keys =
         String::from_utf8(output(Command::new(server).arg("--print-config-reference")).stdout).unwrap();
     let metrics = std::fs::read_to_string(Path::new(ROOT).join("docs/operations/metrics.md")).unwrap();

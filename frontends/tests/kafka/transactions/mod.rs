@@ -7,7 +7,6 @@ mod refused;
 use producer::{NEW, OLD, Producer, Versions, coordinator, init_request};
 use tidelog_wire::batch::AnyBatch;
 
-use super::cluster::{Node, alone_with};
 use super::*;
 
 const GOOD: ErrorCode = ErrorCode::NONE;
@@ -19,13 +18,11 @@ const ALL: i8 = 0;
 const COMMITTED: i8 = 1;
 
 /// A single node with the topic. It leads everything, so no answer depends on a change of the leader.
-async fn one_node() -> ((Node, tempfile::TempDir), SocketAddr) {
-    let folder = tempfile::tempdir().unwrap();
-    let flags = ["--kafka-listen", "127.0.0.1:0", "--kafka-transaction-timeout-max", "10m"];
-    let node = alone_with(&folder.path().join("data"), &flags).await;
-    let address = SocketAddr::new(node.native.ip(), node.native.port() + 2);
-    leaders(address, TOPIC).await;
-    ((node, folder), address)
+async fn one_node() -> (Cluster, SocketAddr) {
+    let (cluster, addresses) =
+        start_with(1, Tuning::Alone, &["--kafka-transaction-timeout-max", "10m"]).await;
+    leaders(addresses[0], TOPIC).await;
+    (cluster, addresses[0])
 }
 
 /// The numbers in the records of an answer. Leaves out nothing but control batches.
@@ -190,18 +187,18 @@ async fn kafkas_tools_find_the_transaction_that_holds_a_partition_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_commits_after_the_death_of_its_coordinator() {
     const ZONES: [&str; 3] = ["a", "b", "c"];
-    let mut cluster = Cluster::start_each(|node| vec!["--zones", "a,b,c", "--zone", ZONES[node]]).await;
+    let mut cluster = Cluster::in_zones(ZONES).await;
     let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
     let number_of = |address| addresses.iter().position(|known| *known == address).unwrap();
     let producer = Producer::start(addresses[0], "shop", NEW).await;
     for (partition, place) in (0..4).zip(0..) {
-        until("an append", || async {
+        eventually_async("an append", || async {
             let leader = leaders(addresses[0], TOPIC).await[place];
             (producer.at(leader).await.send(partition, 0, 7).await == GOOD).then_some(())
         })
         .await;
     }
-    let hidden = until("an answer of a follower", || async {
+    let hidden = eventually_async("an answer of a follower", || async {
         let follower = (number_of(leaders(addresses[0], TOPIC).await[0]) + 1) % 3;
         let rack_id = ZONES[follower].to_owned();
         let request = FetchRequest { isolation_level: COMMITTED, rack_id, ..fetch(&[(0, 0, 1 << 20)], 1, 0) };
@@ -211,16 +208,16 @@ async fn a_transaction_commits_after_the_death_of_its_coordinator() {
     .await;
     assert_eq!((numbers(&hidden).len(), hidden.last_stable_offset), (0, 0));
 
-    let dead = number_of(until("a coordinator", || coordinator(addresses[0], "shop")).await);
+    let dead = number_of(eventually_async("a coordinator", || coordinator(addresses[0], "shop")).await);
     let alive = addresses[(dead + 1) % 3];
     cluster.nodes.remove(&u64::try_from(dead).unwrap()).unwrap().kill().await;
-    until("a commit", || async {
+    eventually_async("a commit", || async {
         let next = coordinator(alive, "shop").await.filter(|next| *next != addresses[dead])?;
         (producer.at(next).await.end(COMMIT).await == GOOD).then_some(())
     })
     .await;
     for (partition, place) in (0..4).zip(0..) {
-        let data = until("an answer", || async {
+        let data = eventually_async("an answer", || async {
             let leader =
                 Some(leaders(alive, TOPIC).await[place]).filter(|leader| *leader != addresses[dead])?;
             Some(fetch_from(leader, partition, 0, COMMITTED).await).filter(|data| data.error_code == GOOD)

@@ -53,7 +53,7 @@ async fn only_librdkafka_hears_of_unstable_offsets_from_a_node_that_is_not_the_c
     let of_librdkafka = (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1000);
     for (software, expected) in [("sarama", (ErrorCode::NOT_COORDINATOR, -1)), ("librdkafka", of_librdkafka)]
     {
-        let refusal = until("a node that is not the coordinator", || async {
+        let refusal = eventually_async("a node that is not the coordinator", || async {
             for address in &addresses {
                 let mut client = Client::connect(*address).await;
                 let hello =
@@ -101,7 +101,7 @@ async fn only_a_current_member_stages_offsets_unless_the_producer_names_none() {
         topic_partitions: Some(Vec::new()),
         ..Default::default()
     };
-    let epoch = until("a member", || async {
+    let epoch = eventually_async("a member", || async {
         let joined = ask!(Client::connect(address).await, 1, ConsumerGroupHeartbeat, join.clone());
         (joined.error_code == GOOD).then_some(joined.member_epoch)
     })

@@ -47,7 +47,7 @@ impl Producer {
         versions: Versions,
         ms: i32,
     ) -> Self {
-        until("a producer id", || async {
+        eventually_async("a producer id", || async {
             let mut client = Client::connect(coordinator(asked, id).await?).await;
             let begun = ask!(client, 4, InitProducerId, init_request(id, ms));
             let run = (begun.producer_id, begun.producer_epoch);
@@ -104,13 +104,12 @@ impl Producer {
         if self.versions.produce < NEW.produce {
             assert_eq!(self.add(&[partition]).await, [GOOD]);
         }
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.send(partition, sequence, number).await {
-                ErrorCode::NOT_ENOUGH_REPLICAS if Instant::now() < deadline => {}
-                code => return assert_eq!(code, GOOD),
-            }
-        }
+        let code = eventually_async("an answer that is no retry", async || {
+            Some(self.send(partition, sequence, number).await)
+                .filter(|code| *code != ErrorCode::NOT_ENOUGH_REPLICAS)
+        })
+        .await;
+        assert_eq!(code, GOOD);
     }
 
     /// Stages an offset of partition 0, as the `member` with this generation.
@@ -131,14 +130,12 @@ impl Producer {
             group_instance_id: None,
             topics: vec![TxnOffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }],
         };
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        eventually_async("a coordinator", async || {
             let staged = ask!(self.client, self.versions.end, TxnOffsetCommit, request.clone());
-            match staged.topics[0].partitions[0].error_code {
-                ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if Instant::now() < deadline => {}
-                code => return code,
-            }
-        }
+            Some(staged.topics[0].partitions[0].error_code)
+                .filter(|code| *code != ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+        })
+        .await
     }
 
     /// As `stage_as`, for a consumer that is no member of the group.

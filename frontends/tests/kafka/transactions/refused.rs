@@ -131,7 +131,7 @@ async fn a_commit_after_the_timeout_fails() {
         producer.send(partition, 0, 0).await;
     }
     for id in ["old", "new"] {
-        until("the timeout", || async {
+        eventually_async("the timeout", || async {
             (describe(address, id).await.transaction_state == "CompleteAbort").then_some(())
         })
         .await;

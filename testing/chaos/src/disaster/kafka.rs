@@ -9,12 +9,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_kafka_client::{Connection, Security};
 use tidelog_messages::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{Partition, ProducerId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::model::Content;
 use crate::error::{ChaosError, Result};
@@ -25,7 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before the next attempt.
 const PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// No transaction of the test times out.
 const TRANSACTION_TIMEOUT_MS: i32 = 900_000;
 /// After these errors the batch is not in the log, and the producer needs a new id.
@@ -252,9 +250,9 @@ impl Kafka {
         let auth_bytes = wire::Secret(format!("\0{user}\0{password}").into());
         let login = Request::SaslAuthenticate(wire::SaslAuthenticateRequest { auth_bytes });
         retry("answers a login", async || {
-            let mut stream = TcpStream::connect(self.login.as_slice()).await?;
-            call(&mut stream, 1, &handshake).await?;
-            let answer = call(&mut stream, 1, &login).await?;
+            let mut connection = connect(&self.login).await?;
+            call(&mut connection, 1, &handshake).await?;
+            let answer = call(&mut connection, 1, &login).await?;
             io::Result::Ok(
                 matches!(answer, Response::SaslAuthenticate(it) if it.error_code == ErrorCode::NONE),
             )
@@ -275,9 +273,13 @@ impl Kafka {
             for node in &self.open {
                 // A log accepts a producer that it does not know only if the batch is repeated on one connection.
                 let twice = async {
-                    let mut stream = TcpStream::connect(node).await?;
-                    let first = call(&mut stream, version, request).await?;
-                    if read(&first).is_some() { Ok(first) } else { call(&mut stream, version, request).await }
+                    let mut connection = connect(&[*node]).await?;
+                    let first = call(&mut connection, version, request).await?;
+                    if read(&first).is_some() {
+                        Ok(first)
+                    } else {
+                        call(&mut connection, version, request).await
+                    }
                 };
                 let answer: io::Result<Response> = twice.await;
                 match answer.as_ref().ok().and_then(&read) {
@@ -295,15 +297,21 @@ const fn index(partition: Partition) -> i32 {
     partition.get().cast_signed()
 }
 
-async fn call(stream: &mut TcpStream, version: i16, request: &Request) -> io::Result<Response> {
-    let called = async {
-        stream.write_all(&wire::encode_request(version, 1, Some("disaster"), request)).await?;
-        let prefix = stream.read_u32().await?.to_be_bytes();
-        let mut frame = vec![0; wire::frame_bytes(prefix, ANSWER_BYTES_MAX).map_err(io::Error::other)?];
-        stream.read_exact(&mut frame).await?;
-        let (_, response) =
-            wire::decode_response(request.api(), version, frame.into()).map_err(io::Error::other)?;
-        Ok(response)
-    };
-    tokio::time::timeout(ANSWER_MAX, called).await?
+/// Connects to the first of these nodes that answers.
+async fn connect(nodes: &[SocketAddr]) -> io::Result<Connection> {
+    let mut faults = Vec::new();
+    for node in nodes {
+        let address = node.to_string();
+        match tokio::time::timeout(ANSWER_MAX, Connection::open(&address, "disaster", &Security::default()))
+            .await?
+        {
+            Ok(connection) => return Ok(connection),
+            Err(fault) => faults.push(fault.to_string()),
+        }
+    }
+    Err(io::Error::other(faults.join("; ")))
+}
+
+async fn call(connection: &mut Connection, version: i16, request: &Request) -> io::Result<Response> {
+    tokio::time::timeout(ANSWER_MAX, connection.ask_in(version, request)).await?.map_err(io::Error::other)
 }

@@ -12,6 +12,7 @@ use tidelog_client::{
 };
 use tidelog_messages::protocol::{self, QueueRequest, Request};
 use tidelog_state::archived::ArchivedState;
+use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::{incomplete, objects, records};
@@ -239,8 +240,10 @@ async fn backed_up_dead_letters() -> (Cluster, tempfile::TempDir, String) {
     for _ in 0..2 {
         next_job(&client, "jobs", AcknowledgeType::Reject).await;
     }
-    let written = async { while queue(&client, "senders", "jobs").await.unwrap().dead_letters < 2 {} };
-    tokio::time::timeout(Duration::from_secs(60), written).await.unwrap();
+    eventually_async("two dead letters", async || {
+        queue(&client, "senders", "jobs").await.unwrap().dead_letters >= 2
+    })
+    .await;
     cluster.json(&["channel", "trim", "jobs", "--to", "1"]);
     cluster.json(&["backup", "--name", "night"]);
     (cluster, store, url)
