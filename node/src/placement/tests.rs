@@ -78,7 +78,7 @@ fn one_node_becomes_three() {
 /// placed. The group needed both of its two voters, and the second one's disk failed.
 #[test]
 fn a_group_that_grows_from_one_voter_to_three_never_has_two() {
-    for seed in 1..sized(8, 40) {
+    for seed in 1..40 {
         let mut model = Model::new(1, 2, seed);
         model.join(NodeId(1));
         model.settle();
@@ -118,7 +118,7 @@ fn three_nodes_become_one() {
 /// remained, and neither could lead.
 #[test]
 fn a_leaving_leader_removes_no_voter_before_its_replacement_votes() {
-    for seed in 1..sized(5, 20) {
+    for seed in 1..20 {
         let mut model = Model::new(5, 3, seed);
         model.settle();
         for node in [3, 4].map(NodeId) {
@@ -145,7 +145,7 @@ fn a_leaving_leader_removes_no_voter_before_its_replacement_votes() {
 /// both remaining voters, and elections between two took seconds on a busy machine.
 #[test]
 fn three_voters_become_one_without_a_state_of_two() {
-    for seed in 1..sized(8, 40) {
+    for seed in 1..40 {
         let mut model = Model::new(3, 3, seed);
         model.settle();
         model.commits_all = true;

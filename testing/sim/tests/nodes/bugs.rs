@@ -132,7 +132,7 @@ async fn one_node_has_the_bug(cluster: &mut Cluster) {
 /// at the same place, with all groups of the node.
 #[test]
 fn a_bug_on_all_nodes_loses_nothing_and_a_release_without_it_continues() {
-    for seed in 1..=sized(1, 5) {
+    for seed in 1..=5 {
         Cluster::new(seed).play(every_node_has_the_bug);
     }
 }
