@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `node` | entry point: passes inputs to replicas, collects effects |
 //! | `replica` | one replica: raft and the state around it |
+//! | `delays` | the length of election timeouts, from measured delays |
 //! | `memory` | the memory for entries, which the replicas share |
 //! | `members` | members of a group, and the format of the entries that change them |
 //! | `membership` | the replicas that a replica knows |
@@ -35,6 +36,7 @@
 mod check;
 mod config;
 mod configurations;
+mod delays;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -59,6 +61,7 @@ pub use tidelog_engine::replica::{EntryId, Members};
 pub use check::{ENTRIES_MAX, MANIFEST_BYTES_MAX};
 pub use config::{CheckpointFacts, CoreConfig, CoreLimits, ReplicaStart, RoutedLog, Ticks};
 pub use configurations::members_after;
+pub use delays::Delay;
 pub use error::{CoreError, HaltReason, MessageRefusal, Remedy};
 pub use io::{
     Answer, ApplyTask, Committed, Compaction, Effects, ExportRequest, FetchSnapshot, Halt, Input,

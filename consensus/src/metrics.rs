@@ -21,6 +21,9 @@ pub use optional_gauge::OptionalGauge;
 /// A value that rises and falls.
 pub type Gauge = prometheus_client::metrics::gauge::Gauge<u64, AtomicU64>;
 
+/// A time in seconds that rises and falls, with fractions.
+pub type Seconds = prometheus_client::metrics::gauge::Gauge<f64, AtomicU64>;
+
 /// One counter for each value of a label.
 pub type Counters = Family<[(&'static str, &'static str); 1], Counter>;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_consensus::metrics;
-use tidelog_consensus::metrics::{Counter, Counters, Gauge, Histogram, OptionalGauge, Registry};
+use tidelog_consensus::metrics::{Counter, Counters, Gauge, Histogram, OptionalGauge, Registry, Seconds};
 use tidelog_engine::directory::{OpenProgress, Progress, RecoveryCounts};
 use tidelog_state::channels::settings::{RETENTION, Setting};
 
@@ -43,6 +43,8 @@ metrics! {
         inputs_dropped: Counter = "tidelog_inputs_dropped_total",
         /// Raft ticks that the node has processed. If the value stands still, the node hangs.
         ticks: Counter = "tidelog_raft_ticks_total",
+        /// Minimum election timeout now, with the wait for slow disks. Above the configured one, this node or a peer is slow.
+        election_timeout: Seconds = "tidelog_election_timeout_seconds",
         /// Time since this node last confirmed its catalogue, in seconds. From 10 on it is cut off.
         catalogue_age_s: Gauge = "tidelog_catalogue_age_seconds",
         /// Snapshots exported for followers.

@@ -96,10 +96,15 @@ impl From<&Checkpoint> for CheckpointFacts {
 pub struct Ticks {
     /// Interval between a leader's heartbeats.
     pub heartbeat: u32,
-    /// Minimum election timeout.
+    /// Minimum election timeout on fast machines.
     pub election_min: u32,
-    /// Maximum election timeout.
+    /// Maximum election timeout on fast machines. On slow ones, both grow by the same factor.
     pub election_max: u32,
+    /// Pauses and round trips raise the minimum election timeout at most to this. So a dead leader is replaced long before
+    /// the confirmation of a catalogue expires.
+    pub silence_max: u32,
+    /// Failed campaigns raise it at most to this. An election also waits at most this long for slow disks.
+    pub campaign_max: u32,
     /// The leader sends a snapshot again if the follower has not caught up after this time.
     pub snapshot_retry: u32,
     /// An idle leader proposes hibernation after this time.
@@ -116,6 +121,8 @@ impl Default for Ticks {
             heartbeat: 2,
             election_min: 12,
             election_max: 24,
+            silence_max: 80,
+            campaign_max: 240,
             snapshot_retry: 120,
             hibernate_after: 40,
             late_write: 20,

@@ -22,6 +22,7 @@ use tidelog_engine::replica::{EntryId, Members};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::config::ReplicaStart;
+use super::delays::Delay;
 use super::error::{HaltReason, MessageRefusal};
 use super::members::MemberChange;
 use super::propose_error::ProposeError;
@@ -38,6 +39,8 @@ pub struct Token(pub u64);
 pub enum Input {
     /// One tick has passed.
     Tick,
+    /// The runtime has measured a delay. Election timeouts follow it.
+    Delayed(Delay),
     /// A message from the peer that is authenticated as `from`. It is decoded and not yet checked.
     Message { from: NodeId, group: GroupId, message: Box<Message> },
     /// Append an entry to a group's log. Only the leader takes it; nothing is forwarded. The token
@@ -82,8 +85,10 @@ pub enum Input {
     /// committed entry, which names the new members ([`Committed::members`]), or with the reason
     /// for the refusal.
     ChangeMembers { group: GroupId, token: Token, change: MemberChange },
-    /// The connection to a node was lost.
+    /// The connection to a node was lost. Its process may only be slow.
     PeerDown { node: NodeId },
+    /// The connection to a node was lost, because its process has ended.
+    PeerEnded { node: NodeId },
     /// The callers of these proposals and reads no longer wait.
     Forget { group: GroupId, tokens: Vec<Token> },
     /// The node found that this replica must not continue.

@@ -7,6 +7,7 @@ use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use super::check::Denied;
 use super::config::{CoreConfig, CoreLimits, ReplicaStart, Ticks};
+use super::delays::Delays;
 use super::error::{CoreError, HaltReason, MessageRefusal};
 use super::io::{Effects, Halt, Input, LogRead, Persist, Refusal, Reply, Token};
 use super::memory::Memory;
@@ -38,6 +39,7 @@ pub struct NodeCore {
     held: BTreeMap<GroupId, Memory>,
     held_by_all: Memory,
     last_persist: u64,
+    delays: Delays,
     /// Number of replicas started since the node started.
     begun: u32,
     unreported: Vec<Halt>,
@@ -68,6 +70,7 @@ impl NodeCore {
             held: BTreeMap::new(),
             held_by_all: Memory::default(),
             last_persist: 0,
+            delays: Delays::default(),
             begun: 0,
             unreported: Vec::new(),
         };
@@ -133,9 +136,14 @@ impl NodeCore {
     /// collection.
     pub fn feed(&mut self, input: Input, effects: &mut Effects) {
         match input {
-            Input::Tick => self.for_each(self.awake.clone(), Replica::tick),
+            Input::Tick => {
+                self.delays.tick();
+                self.with_delays(self.awake.clone(), Replica::tick);
+            }
+            Input::Delayed(delay) => self.delays.note(delay),
             Input::Persisted { number } => {
                 assert!(number <= self.last_persist, "persist {number} was never asked for");
+                self.delays.writes_end(number);
                 // Replicas that wait for a later persist are told too, even if no collection
                 // happens in between.
                 let waiting = std::mem::take(&mut self.unsettled);
@@ -144,7 +152,12 @@ impl NodeCore {
             }
             Input::PeerDown { node } => {
                 let all: Vec<_> = self.slots.keys().copied().collect();
-                self.for_each(all, |replica| replica.peer_down(node));
+                self.with_delays(all, |replica, delays| replica.peer_down(node, delays));
+            }
+            Input::PeerEnded { node } => {
+                self.delays.forget(node);
+                let all: Vec<_> = self.slots.keys().copied().collect();
+                self.for_each(all, |replica| replica.peer_ended(node));
             }
             Input::Message { from, group, message } => {
                 let known = self.slots.contains_key(&group);
@@ -210,6 +223,7 @@ impl NodeCore {
         }
         if !pending.writes.is_empty() || !pending.votes.is_empty() {
             self.last_persist = number;
+            self.delays.write_begins(number);
             let PendingPersist { writes, votes, ahead, .. } = pending;
             effects.persists.push(Persist { number, writes, votes, sync: true, ahead });
         }
@@ -225,6 +239,29 @@ impl NodeCore {
     #[must_use]
     pub fn statuses(&self) -> Vec<GroupStatus> {
         self.slots.iter().map(|(group, slot)| slot.status(*group)).collect()
+    }
+
+    /// The longest minimum election timeout that a replica of this node may have now, in ticks. It includes the wait for
+    /// slow disks.
+    #[must_use]
+    pub fn election_ticks(&self) -> u32 {
+        let failed = self.awake.iter().filter_map(|group| match self.slots.get(group)? {
+            Slot::Active(replica) => Some(replica.failed_campaigns()),
+            Slot::Halted { .. } => None,
+        });
+        let ticks = &self.config.ticks;
+        let timeout = self.delays.timeout(ticks, self.delays.peers(), failed.max().unwrap_or(0));
+        timeout.saturating_add(self.delays.write_wait(ticks))
+    }
+
+    fn with_delays(
+        &mut self,
+        groups: impl IntoIterator<Item = GroupId>,
+        act: impl Fn(&mut Replica, &Delays),
+    ) {
+        let delays = std::mem::take(&mut self.delays);
+        self.for_each(groups, |replica| act(replica, &delays));
+        self.delays = delays;
     }
 
     fn for_each(&mut self, groups: impl IntoIterator<Item = GroupId>, mut act: impl FnMut(&mut Replica)) {

@@ -9,7 +9,7 @@
 //! | file | content |
 //! |---|---|
 //! | `raft_node` | raft, with members, clock and settings; changes of the members |
-//! | `timeouts` | the only place that sets election timeouts |
+//! | `timeouts` | the election timer |
 //! | `proposals`, `tokens`, `reads` | proposals for raft; open proposals and reads |
 //! | `flow_control` | bytes in flight to a follower |
 //! | `ready` | turns raft's output into effects; **decides which message may leave when** |
@@ -44,6 +44,7 @@ use tidelog_wire::lengths::wide;
 
 use super::check::{Denied, MessageCheck};
 use super::config::{CoreLimits, ReplicaStart, RoutedLog, Ticks};
+use super::delays::Delays;
 use super::io::{Effects, Input, LeaderChange, Proposal, Reply, Token};
 use super::members::{ChangeRefusal, MemberChange};
 use super::memory::Memory;
@@ -197,7 +198,11 @@ impl Replica {
         self.pace.is_caught_up(&self.raft, self.is_asleep(), member)
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(super) fn failed_campaigns(&self) -> u32 {
+        self.raft.failed_campaigns()
+    }
+
+    pub(super) fn tick(&mut self, delays: &Delays) {
         // During an installation raft's log starts after its applied index, and a campaign would
         // fail on that.
         if self.is_switching() || self.hibernation.is_paused(&self.raft.ticks) {
@@ -210,7 +215,7 @@ impl Replica {
         if !self.raft.is_leader() && !self.raft.is_log_durable() && self.raft.is_about_to_campaign() {
             return;
         }
-        self.raft.change(|raw| raw.tick());
+        let has_counted = self.raft.tick(delays, self.durable_vote);
         let budget = self.raft.limits.read_bytes_per_tick_max;
         self.raft.raw.mut_store().backlog().renew_budget(budget);
         self.exports.tick();
@@ -227,7 +232,9 @@ impl Replica {
             self.exports.forget_followers();
             self.pace.reset();
             self.disk.reset();
-            hibernation::wake_voters_without_leader(&mut self.raft);
+            if has_counted {
+                hibernation::wake_voters_without_leader(&mut self.raft);
+            }
         }
     }
 
@@ -343,7 +350,9 @@ impl Replica {
             }
             Input::Tick
             | Input::Persisted { .. }
+            | Input::Delayed(_)
             | Input::PeerDown { .. }
+            | Input::PeerEnded { .. }
             | Input::Message { .. }
             | Input::Propose { .. }
             | Input::ReadIndex { .. }
@@ -439,9 +448,19 @@ impl Replica {
         followers.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX)
     }
 
-    /// The connection to `node` is lost. That wakes a leader if a member is there, and a follower if
-    /// its leader is there.
-    pub(super) fn peer_down(&mut self, node: NodeId) {
+    /// The connection to `node` is lost. If a leader there is known to be slow, it gets its whole timeout to connect again.
+    pub(super) fn peer_down(&mut self, node: NodeId, delays: &Delays) {
+        let is_slow = delays.timeout(&self.raft.ticks, [node], 0) > self.raft.ticks.election_min;
+        if is_slow && self.raft.leader_node() == Some(node) {
+            self.hibernation.wake();
+        } else {
+            self.peer_ended(node);
+        }
+    }
+
+    /// The process of `node` is gone. That wakes a leader if a member is there. A follower whose leader is there wakes, and
+    /// campaigns soon.
+    pub(super) fn peer_ended(&mut self, node: NodeId) {
         if self.raft.is_leader() {
             for (replica, _) in self.raft.membership.members.iter().filter(|(_, at)| **at == node) {
                 self.hibernation.wake();

@@ -15,6 +15,7 @@ mod pace;
 mod rows;
 mod scenarios;
 mod schedules;
+mod slow_machines;
 mod snapshots;
 mod stalls;
 mod starts;

@@ -1,4 +1,4 @@
-//! Echoes: a peer sends a payload back over the append lane.
+//! Echoes: a peer sends a payload back. An empty one takes the control lane as a heartbeat does, any other the append lane.
 //!
 //! They measure the round-trip time to another node, and show that it responds. The response is the
 //! same message, in a frame of another kind (`super::frames`).
@@ -32,10 +32,14 @@ fn encode(number: u64, payload: &[u8]) -> Bytes {
     message.freeze()
 }
 
+const fn lane_of(message: &[u8]) -> Lane {
+    if message.len() == HEAD { Lane::Control } else { Lane::Append }
+}
+
 /// Sends the echo of a peer back.
 pub(super) fn requested(shared: &Shared, from: NodeId, message: Bytes) -> Result<(), TransportError> {
     number(from, &message)?;
-    if let Err(dropped) = shared.push(from, Lane::Append, Kind::EchoResponse, message) {
+    if let Err(dropped) = shared.push(from, lane_of(&message), Kind::EchoResponse, message) {
         tracing::trace!(%from, ?dropped, "dropped the response to an echo");
     }
     Ok(())
@@ -70,7 +74,7 @@ impl Shared {
         let not_sent = TransportError::NotConnected { node: to };
         let Some((waiting, told)) = self.echoes.begin(to) else { return Err(not_sent) };
         let message = encode(waiting.number, payload);
-        if self.push(to, Lane::Append, Kind::EchoRequest, message).is_err() {
+        if self.push(to, lane_of(&message), Kind::EchoRequest, message).is_err() {
             return Err(not_sent);
         }
         let late =

@@ -223,7 +223,7 @@ fn start_membership(
 fn start_tasks(node: &NodeHandle, config: &NodeConfig, memory: Memory) {
     node.spawn("balancing", Pace::Regular, node.clone().balance_regularly(config.tuning.balance));
     node.spawn("confirmation", Pace::Regular, node.clone().confirm_regularly());
-    node.spawn("peer views", Pace::Regular, node.clone().exchange_views());
+    node.spawn("peer views", Pace::Regular, node.clone().exchange_views(config.tuning.tick));
     node.spawn("cluster time", Pace::Regular, node.clone().sync_time());
     node.spawn("saving the time", Pace::Regular, node.clone().remember_time(memory));
     node.spawn("recovery reports", Pace::OnDemand, node.clone().report_recoveries());

@@ -50,6 +50,8 @@ counted! {
     RetiredRestarted "volumes.retired_restarted" "A directory started again after it had learned of its retirement.",
     LoseZone "fault.lose_zone" "All machines of a zone lost their power.",
     ZoneSurvived "zones.survived" "All groups had a leader and producers went on while a zone was down.",
+    SlowDisksSurvived "zones.survived_on_slow_disks" "The same while all disks were slow.",
+    SlowProcessorsSurvived "zones.survived_on_slow_processors" "The same while all nodes were paused again and again.",
     LongCut "fault.long_cut" "Links were cut for longer than a confirmation is valid.",
     RaftLogDamaged "operator.raft_log_damaged" "The raft log of one replica was damaged.",
     EntriesDamaged "fault.entries_damaged_together" "Entries that checkpoints cover were damaged on several nodes at once.",

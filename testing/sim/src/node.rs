@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Principal, Random};
-use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
+use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist, Ticks};
 use tidelog_consensus::raft_log::{EngineLogOptions, RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
 use tidelog_engine::directory::Options;
 use tidelog_engine::encryption::{Entropy, KeyError, MasterKeys};
@@ -439,8 +439,10 @@ impl SimNode {
     }
 
     fn tuning(&self, settings: &Settings) -> NodeTuning {
+        let ticks = Ticks::default();
         NodeTuning {
             tick: Duration::from_micros(self.tick_micros),
+            ticks: if settings.tolerates_pauses { ticks } else { Ticks { silence_max: 0, ..ticks } },
             limits: CoreLimits {
                 write_ahead_bytes: settings.write_ahead_bytes,
                 ..limits(settings.little_memory)

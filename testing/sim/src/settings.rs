@@ -10,6 +10,7 @@ use tidelog_wire::ids::NodeId;
 
 use crate::chance::Chance;
 use crate::coverage::Seen;
+use crate::environment::processes::Slowness;
 use crate::faults::operator::NODES_MAX;
 
 mod channels;
@@ -154,6 +155,11 @@ pub struct Settings {
     pub purge_bytes: u64,
     /// Usual duration of a sync of the raft log.
     pub disk_micros: u64,
+    /// What is slow on all machines during the faults. `None` in most runs.
+    pub slowness: Option<Slowness>,
+    /// Whether election timeouts follow pauses and round trips, as on servers. Then short faults that recur cause no
+    /// elections, so most runs do without.
+    pub tolerates_pauses: bool,
     /// A group is checkpointed after this many bytes of applied entries.
     pub checkpoint_bytes: u64,
     /// A group is checkpointed after this time, if it has applied entries.
@@ -399,6 +405,8 @@ impl Settings {
             free_bytes_min: 0,
             purge_bytes: 1 << 20,
             disk_micros: chance.between(50, 3_000),
+            slowness: None,
+            tolerates_pauses: Chance::new(seed).fork(811).one_in(4),
             checkpoint_bytes: chance
                 .sometimes(3, 10_000..=50_000)
                 .unwrap_or_else(|| chance.between(500, 8_000)),
@@ -434,6 +442,7 @@ impl Settings {
             .with_damaged_entries(Chance::new(seed).fork(61))
             .with_backups(Chance::new(seed).fork(572))
             .with_queues(Chance::new(seed).fork(132))
+            .with_slow_machines(Chance::new(seed).fork(810))
             .with_zones(Chance::new(seed).fork(7))
             .with_transactions(Chance::new(seed).fork(32))
             .with_reserve()

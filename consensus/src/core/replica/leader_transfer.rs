@@ -26,7 +26,7 @@ pub(super) struct LeaderTransfer {
 
 impl LeaderTransfer {
     /// A transfer to the voter on `to`, or to the most up-to-date voter. It expires after the longest
-    /// election timeout.
+    /// election timeout of fast machines.
     pub(super) fn new(raft: &RaftNode, to: Option<NodeId>) -> Self {
         Self { to, until: raft.clock.saturating_add(raft.ticks.election_max.into()) }
     }

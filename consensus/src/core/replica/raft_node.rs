@@ -15,6 +15,7 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::timeouts::Timeouts;
 use crate::core::config::{CoreLimits, ReplicaStart, Ticks};
+use crate::core::delays::Delays;
 use crate::core::error::HaltReason;
 use crate::core::io::{Lane, LogRead, Outgoing};
 use crate::core::members::{check_members, decode_entry, members_of};
@@ -80,6 +81,44 @@ impl RaftNode {
         done
     }
 
+    /// Gives raft a tick. Returns whether the election timer has counted it.
+    pub(super) fn tick(&mut self, delays: &Delays, durable_vote: (u64, u64)) -> bool {
+        let awaited =
+            self.leader_node().filter(|_| !self.is_leader()).or_else(|| self.last_of_quorum(delays));
+        let timeout = delays.timeout(&self.ticks, awaited, self.failed_campaigns());
+        let counts = !self.timeouts.waits_for_disks(&self.raw.raft, durable_vote, delays, &self.ticks)
+            && self.timeouts.counts_tick(timeout);
+        if counts {
+            self.change(|raw| raw.tick());
+        } else if self.is_leader() {
+            // Heartbeats keep their pace. One tick from 0 reaches no election timeout.
+            let elapsed = std::mem::take(&mut self.raw.raft.election_elapsed);
+            self.raw.tick();
+            self.raw.raft.election_elapsed = elapsed;
+        }
+        counts
+    }
+
+    /// The node of the voter whose answer completes a quorum. Silent voters come last.
+    fn last_of_quorum(&self, delays: &Delays) -> Option<NodeId> {
+        delays.peers().next()?;
+        let voters = self.raw.raft.prs().conf().voters();
+        let members = self.membership.members.iter();
+        let mut others: Vec<(bool, u32, NodeId)> = members
+            .filter(|(member, _)| **member != self.id && voters.contains(member.get()))
+            .map(|(member, node)| {
+                (!self.heard_within(*member, self.ticks.silence_max), delays.round_trip(*node), *node)
+            })
+            .collect();
+        others.sort_unstable();
+        others.iter().take(others.len().div_ceil(2)).next_back().map(|(.., node)| *node)
+    }
+
+    /// For a candidate, its failed campaigns since it last knew a leader. Otherwise 0.
+    pub(super) fn failed_campaigns(&self) -> u32 {
+        self.timeouts.failed_campaigns(&self.raw.raft)
+    }
+
     pub(super) fn step(&mut self, message: Message) {
         let kind = message.get_msg_type();
         if let Err(error) = self.change(|raw| raw.step(message)) {
@@ -125,7 +164,8 @@ impl RaftNode {
         }
     }
 
-    /// Whether a member was heard from within the longest election timeout.
+    /// Whether a member was heard from within the longest election timeout of fast machines. Readiness and changes of
+    /// members use this, so it does not grow with the delays.
     ///
     /// raft's own flag is not used: each quorum check clears it, so right after one all members
     /// look inactive.

@@ -1,4 +1,4 @@
-//! Election timeouts from our own seeded generator. No other file sets them.
+//! The election timer of a replica, with timeouts from our own seeded generator.
 //!
 //! raft draws a timeout from a thread-local generator at each reset, so no run could be repeated.
 //! Therefore [`Timeouts::enforce`] overwrites raft's value after **every** step, tick and ready. It
@@ -8,10 +8,17 @@
 //! waiting for the full timeout. The other voters lose the connection too, and a pre-vote asks them
 //! before any term increases. The first campaign may come before another voter has noticed the loss, or
 //! may split the votes. So the next few campaigns follow as fast.
+//!
+//! raft's range of timeouts is fixed. So a longer timeout makes the timer skip ticks ([`Timeouts::counts_tick`]). That
+//! stretches everything that raft counts with it: the wait for a campaign and its random part, the time in which a follower
+//! refuses votes, a leader's check of its quorum, and the limit of a transfer.
+//!
+//! Not here: how long a timeout is (`crate::core::delays`).
 
 use raft::{Raft, StateRole, Storage};
 
 use crate::core::config::Ticks;
+use crate::core::delays::Delays;
 
 /// Term, role and leader for which the current timeout was drawn.
 type Situation = (u64, StateRole, u64);
@@ -26,6 +33,22 @@ pub(super) struct Timeouts {
     drawn_for: Option<Situation>,
     /// Number of further campaigns that do not wait for the full timeout.
     hurried: u32,
+    /// Whether the current timeout is a shortened one. It is not stretched.
+    is_shortened: bool,
+    /// Campaigns with a full timeout since a leader was known. Pre-votes do not count, so an isolated replica does not back off.
+    campaigns: u32,
+    /// The part of a tick that the timer has not counted yet, as a share of the stretched timeout.
+    uncounted: usize,
+    disk_wait: DiskWait,
+}
+
+/// The ticks in which the timer has waited for disks.
+#[derive(Clone, Copy, Debug, Default)]
+struct DiskWait {
+    /// Term, leader and transfer target. The wait begins again when they change.
+    attempt: (u64, u64, Option<u64>),
+    for_own_vote: u32,
+    for_others: u32,
 }
 
 /// Limit of ticks between the loss of the leader's connection and a campaign.
@@ -41,7 +64,18 @@ impl Timeouts {
         let min = usize::try_from(ticks.election_min).unwrap_or(usize::MAX);
         let max = usize::try_from(ticks.election_max).unwrap_or(usize::MAX);
         let state = seed ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Self { state, min, max, current: min, drawn_for: None, hurried: 0 }
+        Self {
+            state,
+            min,
+            max,
+            current: min,
+            drawn_for: None,
+            hurried: 0,
+            is_shortened: false,
+            campaigns: 0,
+            uncounted: 0,
+            disk_wait: DiskWait::default(),
+        }
     }
 
     /// Sets raft's timeout to ours. Draws a new one if term, role or leader has changed.
@@ -55,12 +89,59 @@ impl Timeouts {
             if !is_campaigning(raft) {
                 self.hurried = 0;
             }
+            if raft.leader_id != 0 {
+                self.campaigns = 0;
+            } else if raft.state == StateRole::Candidate && self.hurried == 0 {
+                self.campaigns = self.campaigns.saturating_add(1);
+            }
         }
+        self.is_shortened &= raft.election_elapsed > 0;
         raft.set_randomized_election_timeout(self.current);
         if self.hurried > 0 && is_campaigning(raft) && raft.election_elapsed == 0 {
             self.hurried = self.hurried.saturating_sub(1);
             self.hurry(raft);
         }
+    }
+
+    /// For a candidate, its failed campaigns since it last knew a leader. Otherwise 0.
+    pub(super) fn failed_campaigns<S: Storage>(&self, raft: &Raft<S>) -> u32 {
+        if raft.state == StateRole::Candidate { self.campaigns.saturating_sub(1) } else { 0 }
+    }
+
+    /// Whether the timer stands still in this tick.
+    ///
+    /// In an election, it waits until this replica's term and vote are durable, because no message leaves before. The others
+    /// then need a write like this one. In a transfer, the target needs writes like the last ones of this node.
+    pub(super) fn waits_for_disks<S: Storage>(
+        &mut self,
+        raft: &Raft<S>,
+        durable_vote: (u64, u64),
+        delays: &Delays,
+        ticks: &Ticks,
+    ) -> bool {
+        let attempt = (raft.term, raft.leader_id, raft.lead_transferee);
+        if self.disk_wait.attempt != attempt {
+            self.disk_wait = DiskWait { attempt, ..DiskWait::default() };
+        }
+        let wait = &mut self.disk_wait;
+        if raft.leader_id == 0 && (raft.term, raft.vote) != durable_vote {
+            wait.for_own_vote = wait.for_own_vote.saturating_add(1);
+            return true;
+        }
+        let limit = match raft.lead_transferee {
+            Some(_) => delays.write_wait(ticks),
+            None => Delays::wait_for_write_of(ticks, wait.for_own_vote.saturating_sub(1)),
+        };
+        wait.for_others = wait.for_others.saturating_add(1);
+        wait.for_others <= limit
+    }
+
+    /// Whether the timer counts this tick, so that the minimum timeout takes `timeout` ticks.
+    pub(super) fn counts_tick(&mut self, timeout: u32) -> bool {
+        let timeout = usize::try_from(timeout).unwrap_or(usize::MAX);
+        let share = self.uncounted.saturating_add(self.min);
+        self.uncounted = share.checked_rem(timeout).unwrap_or(0);
+        share >= timeout || self.is_shortened
     }
 
     /// Makes a follower without a leader campaign within a few ticks.
@@ -72,6 +153,7 @@ impl Timeouts {
     fn hurry<S: Storage>(&mut self, raft: &mut Raft<S>) {
         let wait = usize::try_from(1u64.saturating_add(self.draw(SHORTENED_TICKS))).unwrap_or(1);
         self.current = self.max;
+        self.is_shortened = true;
         raft.set_randomized_election_timeout(self.current);
         // At least the minimum timeout. Below it this replica would refuse its vote to others.
         let elapsed = self.max.saturating_sub(wait).max(self.min);
@@ -107,5 +189,15 @@ mod tests {
         assert_ne!(draws(7, 1), draws(7, 2));
         assert!(draws(7, 1).iter().all(|drawn| *drawn < 13));
         assert!((0..13).all(|value| draws(7, 1).contains(&value)), "the whole range is used");
+    }
+
+    #[test]
+    fn the_timer_counts_the_minimum_within_a_stretched_timeout() {
+        let ticks = Ticks::default();
+        for timeout in [ticks.election_min, 13, 30, ticks.campaign_max] {
+            let mut timeouts = Timeouts::new(7, 1, &ticks);
+            let counted = (0..timeout).filter(|_| timeouts.counts_tick(timeout)).count();
+            assert_eq!(counted, timeouts.min, "{timeout}");
+        }
     }
 }

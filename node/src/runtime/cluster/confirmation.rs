@@ -29,7 +29,8 @@ use super::member_state::RECENT;
 use super::question::Question;
 use crate::runtime::handle::NodeHandle;
 
-/// A confirmation expires after this time. It is ten times as long as an election may take.
+/// A confirmation expires after this time. It does not grow with the election timeout, because a removed permission must
+/// end in time on slow machines too.
 const VALID: Duration = Duration::from_secs(10);
 /// Time between two confirmations.
 const INTERVAL: Duration = Duration::from_millis(500);

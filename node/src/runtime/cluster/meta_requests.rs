@@ -35,10 +35,10 @@ use super::readiness;
 use crate::placement::{may_start, reports};
 use crate::runtime::handle::{NodeHandle, WeakHandle};
 
-/// How long the leader waits until a command is applied.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit of one attempt.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// The leader waits at least this long until a command is applied.
+const ANSWER_MIN: Duration = Duration::from_secs(2);
+/// An attempt has this much more time, for the way to the leader and back.
+const HOPS_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of nodes that one attempt asks.
 const HOPS_MAX: usize = 4;
 /// Pause between two attempts of [`NodeHandle::change_catalogue`].
@@ -137,9 +137,19 @@ fn grants_replica(outcome: &Outcome) -> bool {
     is_repeated || !matches!(outcome, Outcome::Refused(_))
 }
 
+/// How long the leader waits until a command is applied. On slow machines, a fixed time would end every attempt too early.
+fn answer_timeout(node: &NodeHandle) -> Duration {
+    ANSWER_MIN.max(node.shared.published.election_timeout())
+}
+
+/// Time limit of one attempt.
+fn attempt_timeout(node: &NodeHandle) -> Duration {
+    answer_timeout(node).saturating_add(HOPS_TIME)
+}
+
 /// Has the leader of the meta group apply `command`. Makes one attempt with a time limit.
 pub(in crate::runtime) async fn ask_leader(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
-    let within = node.shared.executor.timeout(TIMEOUT, attempt(node, command));
+    let within = node.shared.executor.timeout(attempt_timeout(node), attempt(node, command));
     within.await.unwrap_or_else(|_| ForwardOutcome::timed_out())
 }
 
@@ -153,7 +163,7 @@ async fn forward(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
         return ask_leader(node, command).await;
     };
     let asked = transport.ask(peer, Question::Relay(command).to_bytes());
-    let answer = node.shared.executor.timeout(TIMEOUT, asked).await;
+    let answer = node.shared.executor.timeout(attempt_timeout(node), asked).await;
     answer.map_or_else(|_| ForwardOutcome::timed_out(), ForwardOutcome::of_answer)
 }
 
@@ -161,7 +171,7 @@ async fn attempt(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
     let here = node.identity().node;
     let leader = node.leader(GroupId::META);
     if leader == Some(here) {
-        let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_TIMEOUT);
+        let submitted = node.submit(GroupId::META, Command::Meta(command), answer_timeout(node));
         return ForwardOutcome::of(submitted.await);
     }
     match node.transport() {
@@ -209,7 +219,8 @@ impl NodeHandle {
     /// change and delete channels this way, and get producer ids. This node's catalogue may lack the change for a
     /// moment longer.
     ///
-    /// Retries for the time `within`, for example during an election. An attempt that has begun may take 3 s more.
+    /// Retries for the time `within`, for example during an election. An attempt that has begun may take 3 s more,
+    /// or longer on slow machines.
     ///
     /// # Errors
     /// [`ProposeError::MayHaveCommitted`] if any attempt has an unknown outcome. A command that is not
@@ -226,7 +237,7 @@ impl NodeHandle {
         let (deadline, mut unknown) = (clock.now().saturating_add(within), None);
         loop {
             let result = if self.leader(group) == Some(self.identity().node) {
-                let left = deadline.saturating_sub(clock.now()).max(ANSWER_TIMEOUT);
+                let left = deadline.saturating_sub(clock.now()).max(answer_timeout(self));
                 self.submit(group, Command::Meta(command.clone()), left).await
             } else {
                 forward(self, command.clone()).await.into_result()
@@ -264,7 +275,6 @@ impl AskSource for Answers {
             let command = match Question::from_bytes(&request).map_err(|_| AskRefusal::UnknownKind)? {
                 Question::Propose(command) => command,
                 Question::MyReplicas => return Ok(reports(peer.hello.node, &node.group_status()).to_bytes()),
-                Question::Time => return Ok(node.time_report().as_clock().to_bytes()),
                 Question::TimeReport => return Ok(node.time_report().to_bytes()),
                 Question::Standing(confirms) => return Ok(standing(&node, confirms)),
                 Question::Predecessor => return Ok(or_empty(node.predecessor_of(peer.hello).await)),
@@ -316,7 +326,7 @@ impl AskSource for Answers {
                     | MetaCommand::RegisterNode(_)
                     | MetaCommand::ReplaceReplica { group: GroupId::META, .. }
             );
-            let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_TIMEOUT);
+            let submitted = node.submit(GroupId::META, Command::Meta(command), answer_timeout(&node));
             let mut asked = ForwardOutcome::of(submitted.await);
             if let ForwardOutcome::Applied { outcome, replica } = &mut asked
                 && needs_replica

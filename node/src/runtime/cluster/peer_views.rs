@@ -12,17 +12,21 @@
 //! off confirms nothing, so it never takes the others for gone.
 //!
 //! Views are hints for clients and for the choice of a leader. No decision about data uses them.
+//!
+//! Each round also measures the round trips that election timeouts follow, even while all groups hibernate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_consensus::core::{GroupStatus, Role};
+use futures_util::future::join_all;
+use tidelog_consensus::core::{Delay, GroupStatus, Input, Role};
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
 use super::confirmation::Confirmation;
 use super::member_state::{GONE, LISTED_MAX, LedGroups, View};
 use super::question::Question;
 use crate::runtime::handle::NodeHandle;
+use crate::runtime::threads::raft_thread::whole_ticks;
 
 /// Time between two questions.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -89,11 +93,11 @@ impl NodeHandle {
         LedGroups { terms: led.map(|status| (status.group, status.term)).collect() }
     }
 
-    /// Asks the peers which groups they lead. Only the releases with transactions know the question.
+    /// Asks the peers which groups they lead.
     async fn ask_for_leaders(&self) {
         let (catalogue, mut leaders) = (self.catalogue(), BTreeMap::new());
         let lacks_replica = catalogue.groups().any(|(group, _)| self.status(group).is_none());
-        if lacks_replica && catalogue.has_transactions() {
+        if lacks_replica {
             let asked = self.ask_peers(Question::LedGroups, |peer, led: LedGroups| {
                 for (group, term) in led.terms {
                     let newest = leaders.entry(group).or_insert((term, peer));
@@ -140,8 +144,23 @@ impl NodeHandle {
         View { serving, leaders }
     }
 
+    /// Tells the core how long each connected peer takes for an empty echo. Like a heartbeat, that waits behind no append.
+    async fn measure_round_trips(&self, tick: Duration) {
+        let Some(transport) = self.transport() else { return };
+        let began = self.shared.clock.now();
+        let round_trips = self.connected_peers().into_iter().map(|node| async move {
+            // An echo that does not return has taken at least this long.
+            drop(transport.echo(node, &[], ANSWER_MAX).await);
+            let ticks = whole_ticks(self.shared.clock.now().saturating_sub(began), tick);
+            if ticks > 0 {
+                self.push_input(Input::Delayed(Delay::RoundTrip { node, ticks }));
+            }
+        });
+        join_all(round_trips).await;
+    }
+
     /// Asks the peers for their views, for ever.
-    pub(in crate::runtime) async fn exchange_views(self) {
+    pub(in crate::runtime) async fn exchange_views(self, tick: Duration) {
         loop {
             let statuses = self.group_status();
             let unled = statuses.iter().filter(|status| status.leader.is_none()).take(LISTED_MAX);
@@ -152,8 +171,9 @@ impl NodeHandle {
                 None::<()>
             });
             // The peers that did not answer in time have no view.
-            let (answered, ()) =
-                tokio::join!(self.shared.executor.timeout(ANSWER_MAX, asked), self.ask_for_leaders());
+            let asked = self.shared.executor.timeout(ANSWER_MAX, asked);
+            let (answered, (), ()) =
+                tokio::join!(asked, self.ask_for_leaders(), self.measure_round_trips(tick));
             answered.unwrap_or_default();
             self.shared.peer_views.known().views = views;
             self.note_absences();

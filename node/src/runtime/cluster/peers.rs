@@ -70,7 +70,8 @@ impl PeerEvents for FromPeers {
     fn down(&self, node: NodeId, cause: &TransportError) {
         tracing::info!(%node, "disconnected: {cause}");
         self.recent_peers.left(node);
-        self.inbox.push_input(Input::PeerDown { node });
+        let has_ended = matches!(cause, TransportError::ProcessEnded { .. });
+        self.inbox.push_input(if has_ended { Input::PeerEnded { node } } else { Input::PeerDown { node } });
     }
 }
 

@@ -31,6 +31,8 @@ pub(in crate::runtime) struct Published {
     applied: Mutex<BTreeMap<GroupId, watch::Sender<RaftIndex>>>,
     /// When apply began its last input, in milliseconds of the node's clock. `u64::MAX` before the first one.
     apply_began_ms: AtomicU64,
+    /// The current election timeout in milliseconds.
+    election_timeout_ms: AtomicU64,
     /// True once the node begins to stop.
     pub(in crate::runtime) stopping: watch::Sender<bool>,
     /// Why the catalogue does not list this start of the node yet.
@@ -46,11 +48,22 @@ impl Published {
             catalogue: watch::Sender::new(catalogue),
             applied: Mutex::default(),
             apply_began_ms: AtomicU64::new(u64::MAX),
+            election_timeout_ms: AtomicU64::new(0),
             stopping: watch::Sender::new(false),
             unknown: watch::Sender::new(None),
         };
         published.publish(absent);
         published
+    }
+
+    /// The current election timeout. It is longer than a commit takes on these machines.
+    pub(in crate::runtime) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_timeout_ms.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_election_timeout(&self, timeout: Duration) {
+        let millis = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        self.election_timeout_ms.store(millis, Ordering::Relaxed);
     }
 
     /// Publishes the catalogue. Its watchers wake only if it `matters` to them. Those of its events wake if there

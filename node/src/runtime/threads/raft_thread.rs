@@ -25,7 +25,9 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use raft::eraftpb::MessageType;
-use tidelog_consensus::core::{Answer, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role};
+use tidelog_consensus::core::{
+    Answer, Delay, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role,
+};
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 
@@ -83,6 +85,8 @@ struct EffectExecutor {
     unwoken: bool,
     /// Commit notices, to be sent last.
     notices: Vec<Outgoing>,
+    /// When the core got the last tick.
+    ticked_at: Duration,
 }
 
 impl Worker<Input> for EffectExecutor {
@@ -97,6 +101,7 @@ impl Worker<Input> for EffectExecutor {
                     changed = true;
                     self.thread.metrics.ticks.inc();
                     self.watch_disk();
+                    self.watch_pauses();
                 }
                 self.feed(input);
             }
@@ -135,8 +140,9 @@ impl RaftLoop {
         }
         let (effects, persists) = (Effects::default(), (0, 0, 0));
         let notices = Vec::new();
+        let ticked_at = clock.now();
         let mut executor =
-            EffectExecutor { thread, effects, persists, handed: false, unwoken: false, notices };
+            EffectExecutor { thread, effects, persists, handed: false, unwoken: false, notices, ticked_at };
         executor.collect();
         executor.thread.writer.wake();
         executor.publish();
@@ -187,6 +193,12 @@ impl Drop for RaftLoop {
     }
 }
 
+/// The whole ticks in `time`.
+pub(in crate::runtime) fn whole_ticks(time: Duration, tick: Duration) -> u32 {
+    let ticks = time.as_nanos().checked_div(tick.as_nanos()).unwrap_or(0);
+    u32::try_from(ticks).unwrap_or(u32::MAX)
+}
+
 /// Whether the message only tells a follower which entries are committed.
 fn is_notice(outgoing: &Outgoing) -> bool {
     outgoing.message.get_msg_type() == MessageType::MsgAppend && outgoing.message.entries.is_empty()
@@ -201,6 +213,21 @@ impl EffectExecutor {
             self.thread.apply.mark_slow();
         }
         *before = *durable;
+    }
+
+    /// Called at each tick. Tells the core how many ticks it has missed, and publishes the election timeout.
+    ///
+    /// The raft thread cannot measure that: it also queues ticks while another thread has the core, and does not run.
+    fn watch_pauses(&mut self) {
+        let now = self.thread.clock.now();
+        let since_tick = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
+        let ticks = whole_ticks(since_tick, self.thread.tick).saturating_sub(1);
+        if ticks > 0 {
+            self.feed(Input::Delayed(Delay::Pause { ticks }));
+        }
+        let timeout = self.thread.tick.saturating_mul(self.thread.core.election_ticks());
+        self.thread.published.set_election_timeout(timeout);
+        self.thread.metrics.election_timeout.set(timeout.as_secs_f64());
     }
 
     fn feed(&mut self, input: Input) {
@@ -227,7 +254,7 @@ impl EffectExecutor {
 
     /// Collects and executes the effects. Returns whether a published status may have changed.
     fn collect(&mut self) -> bool {
-        let Self { thread, effects, persists, handed, unwoken, notices } = self;
+        let Self { thread, effects, persists, handed, unwoken, notices, .. } = self;
         thread.core.collect(effects);
         if let Some(observer) = &thread.observer {
             observer.demands(&thread.core, effects);

@@ -76,6 +76,7 @@ impl Observer for Steps {
         self.inputs.fetch_add(1, Ordering::Relaxed);
         match input {
             Input::Tick
+            | Input::Delayed(_)
             | Input::Message { .. }
             | Input::Propose { .. }
             | Input::Applied { .. }
@@ -96,6 +97,7 @@ impl Observer for Steps {
             | Input::Stop { .. }
             | Input::ChangeMembers { .. }
             | Input::PeerDown { .. }
+            | Input::PeerEnded { .. }
             | Input::Halt { .. } => self.process.report(Report::Receives(Box::new(input.clone()))),
         }
     }

@@ -9,7 +9,7 @@
 //! what the nodes have reported.
 //!
 //! A process can be paused, and it can be killed at any time. Then its tasks and threads end where
-//! they are, and its last reports are dropped.
+//! they are, and its last reports are dropped. All machines can be slow at once ([`Slowness`]).
 
 mod process;
 
@@ -37,6 +37,21 @@ const WAKE_UP: Duration = Duration::from_secs(1);
 /// A slow disk takes this many times as long.
 const SLOW: u64 = 60;
 
+/// What is slow on all machines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Slowness {
+    /// Each operation of a thread that uses the disk takes about this long, with all its syncs.
+    Disks {
+        /// The time, give or take a tenth.
+        micros: u64,
+    },
+    /// Each node is paused again and again. In between, it runs for about half as long.
+    Processors {
+        /// The longest pause. The shortest is half of it.
+        micros: u64,
+    },
+}
+
 /// Everything that runs, and the time. `R` is what the nodes report.
 pub struct Processes<R> {
     state: Mutex<State>,
@@ -61,6 +76,7 @@ struct State {
     timers: BTreeMap<(Duration, u64), Waker>,
     /// Usual duration of a sync.
     disk_micros: u64,
+    slowness: Option<Slowness>,
 }
 
 /// A process that was not killed.
@@ -68,6 +84,15 @@ struct State {
 struct Running {
     paused_until: Duration,
     slow_until: Duration,
+    /// With slow processors, when its last pause ends, and when the next one begins. Its connections stay.
+    starved_until: Duration,
+    runs_until: Duration,
+}
+
+impl Running {
+    fn continues_at(&self) -> Duration {
+        self.paused_until.max(self.starved_until)
+    }
 }
 
 struct Task {
@@ -131,7 +156,7 @@ impl State {
     }
 
     fn paused_until(&self, process: u64) -> Duration {
-        self.processes.get(&process).map_or(Duration::ZERO, |running| running.paused_until)
+        self.processes.get(&process).map_or(Duration::ZERO, Running::continues_at)
     }
 
     /// A random time that a thread or a blocking task of this process waits.
@@ -158,10 +183,30 @@ impl State {
         }
         for (process, number, waits_for) in woken {
             let due = self.now.saturating_add(self.delay(process, waits_for));
+            if let (Some(Slowness::Disks { micros }), WaitsFor::Disk) = (self.slowness, waits_for) {
+                let write = Duration::from_micros(self.chance.between(micros * 9 / 10, micros * 11 / 10));
+                if let Some(thread) = self.threads.get_mut(&(process, number)) {
+                    thread.hangs_until = thread.hangs_until.max(self.now.saturating_add(write));
+                }
+            }
             if let Some(thread) = self.threads.get_mut(&(process, number)).filter(|thread| due < thread.due) {
                 self.steps.remove(&(thread.due, process, number));
                 thread.due = due;
                 self.steps.insert((due, process, number));
+            }
+        }
+    }
+
+    /// With slow processors, pauses each node whose turn is over. Only nodes have threads.
+    fn starve(&mut self) {
+        let Some(Slowness::Processors { micros }) = self.slowness else { return };
+        for (process, running) in &mut self.processes {
+            let is_node = self.threads.range((*process, 0)..=(*process, u64::MAX)).next().is_some();
+            if is_node && running.runs_until <= self.now {
+                let pause = Duration::from_micros(self.chance.between(micros / 2, micros));
+                let turn = Duration::from_micros(self.chance.between(micros / 4, micros / 2));
+                running.starved_until = self.now.saturating_add(pause);
+                running.runs_until = running.starved_until.saturating_add(turn);
             }
         }
     }
@@ -211,6 +256,7 @@ impl<R: Send + 'static> Processes<R> {
             steps: BTreeSet::new(),
             timers: BTreeMap::new(),
             disk_micros,
+            slowness: None,
         };
         Arc::new(Self { state: Mutex::new(state), ready: Arc::default(), reports: Mutex::default() })
     }
@@ -260,7 +306,7 @@ impl<R: Send + 'static> Processes<R> {
         let state = &mut *guard;
         let Some(task) = state.tasks.get_mut(&number) else { return };
         let (process, waker) = (task.process, task.waker.clone());
-        let paused_until = state.processes.get(&process).map_or(Duration::ZERO, |of| of.paused_until);
+        let paused_until = state.processes.get(&process).map_or(Duration::ZERO, Running::continues_at);
         if paused_until > state.now {
             state.timers.insert((paused_until, number), waker);
             return;
@@ -328,6 +374,7 @@ impl<R: Send + 'static> Processes<R> {
         };
         let now = state.now.max(next);
         state.now = now;
+        state.starve();
         let mut due = Vec::new();
         while let Some(timer) = state.timers.first_entry().filter(|timer| timer.key().0 <= now) {
             due.push(timer.remove());
@@ -366,12 +413,18 @@ impl<R: Send + 'static> Processes<R> {
         }
     }
 
+    /// Makes all machines slow until [`Processes::calm_down`], also those that start later.
+    pub fn slow_down(&self, slowness: Slowness) {
+        locked(&self.state).slowness = Some(slowness);
+    }
+
     /// Ends all pauses. From now on, a sync usually takes `disk_micros` on every disk.
     pub fn calm_down(&self, disk_micros: u64) {
         let mut state = locked(&self.state);
         state.disk_micros = disk_micros;
+        state.slowness = None;
         for running in state.processes.values_mut() {
-            (running.paused_until, running.slow_until) = (Duration::ZERO, Duration::ZERO);
+            *running = Running::default();
         }
         for thread in state.threads.values_mut() {
             thread.hangs_until = Duration::ZERO;

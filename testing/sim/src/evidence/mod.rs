@@ -162,7 +162,7 @@ impl World {
                 }
                 self.oracles.raft_logs.installed(node, group, snapshot.index.get());
             }
-            Input::PeerDown { .. } => self.coverage.note(Seen::ConnectionLost),
+            Input::PeerDown { .. } | Input::PeerEnded { .. } => self.coverage.note(Seen::ConnectionLost),
             Input::Halt { group, reason } => {
                 let words = format!("node {node}, group {group}: {reason}");
                 self.trace.words(self.schedule.now(), "halt_requested", &words);
@@ -170,6 +170,7 @@ impl World {
             Input::TransferLeader { to: None, .. }
             | Input::SnapshotWithdrawn { .. }
             | Input::Tick
+            | Input::Delayed(_)
             | Input::Message { .. }
             | Input::Propose { .. }
             | Input::Applied { .. }

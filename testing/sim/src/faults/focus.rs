@@ -57,7 +57,7 @@ impl World {
                 true => self.chance.between(2_000_000, 5_000_000),
                 false => 200_000,
             },
-            Focus::Zones => {
+            Focus::Zones | Focus::SlowMachines => {
                 self.lose_zones_in_turn()?;
                 100_000
             }

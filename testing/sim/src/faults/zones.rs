@@ -5,6 +5,8 @@
 //! 1. It waits until all nodes run and the cluster plans no more moves. The voters must be spread then.
 //! 2. It cuts the power of one zone.
 //! 3. Every group must have a leader, and producers must get acknowledgements. Only then the zone returns.
+//!
+//! In a run with slow machines, these become slow when the first zone is lost, and stay so.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +15,7 @@ use tidelog_node::placement::{is_settled, plan};
 use tidelog_wire::ids::NodeId;
 
 use crate::coverage::Seen;
+use crate::environment::processes::Slowness;
 use crate::oracle::{Violation, zone_spread};
 use crate::schedule::Micros;
 use crate::world::World;
@@ -21,6 +24,8 @@ use crate::world::World;
 const NOTICED_MICROS: u64 = 2_000_000;
 /// The cluster must work again within this time.
 const PROGRESS_MICROS: u64 = 12_000_000;
+/// The same on slow machines.
+const SLOW_PROGRESS_MICROS: u64 = 25_000_000;
 
 /// A zone that is down.
 #[derive(Clone, Copy, Debug)]
@@ -54,11 +59,16 @@ impl World {
         let catalogue = self.newest_catalogue();
         let mut groups = catalogue.iter().flat_map(|catalogue| catalogue.groups()).map(|(group, _)| group);
         let unled = groups.find(|group| !self.leader(*group).is_some_and(|(_, status)| status.serves));
+        let (survived, limit) = match self.settings.slowness {
+            None => (Seen::ZoneSurvived, PROGRESS_MICROS),
+            Some(Slowness::Disks { .. }) => (Seen::SlowDisksSurvived, SLOW_PROGRESS_MICROS),
+            Some(Slowness::Processors { .. }) => (Seen::SlowProcessorsSurvived, SLOW_PROGRESS_MICROS),
+        };
         if unled.is_none() && acknowledged > outage.acknowledged {
-            self.coverage.note(Seen::ZoneSurvived);
+            self.coverage.note(survived);
             self.focused.outage = None;
             self.nodes_in(outage.zone).into_iter().for_each(|node| self.restart(node));
-        } else if now > outage.since.after(PROGRESS_MICROS) {
+        } else if now > outage.since.after(limit) {
             let seen =
                 format!("zone {:?} is down: no acknowledgement, or no leader of {unled:?}", outage.zone);
             return Err(Violation::of("writes go on without a zone", seen));
@@ -79,6 +89,9 @@ impl World {
         let (zone, since) = (self.settings.zone_of(node), self.schedule.now());
         self.trace.words(since, "lose_zone", &format!("{zone:?}"));
         self.coverage.note(Seen::LoseZone);
+        if let Some(slowness) = self.settings.slowness {
+            self.processes.slow_down(slowness);
+        }
         for node in self.nodes_in(zone) {
             let seed = self.chance.draw();
             self.kill(node, Crash::PowerCut { seed });

@@ -9,6 +9,7 @@
 
 use super::{BackupSettings, FaultKind, OperatorKind, Settings, TransactionSettings};
 use crate::chance::Chance;
+use crate::environment::processes::Slowness;
 
 /// The one kind of trouble that a run is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +60,13 @@ pub enum Focus {
     Backups,
     /// The power of all machines fails, and entries after the checkpoints are damaged on several of them.
     DamagedEntries,
+    /// As [`Focus::Zones`], while all disks or all processors are slow.
+    SlowMachines,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -87,6 +90,7 @@ impl Focus {
         Self::Queues,
         Self::Backups,
         Self::DamagedEntries,
+        Self::SlowMachines,
     ];
 }
 
@@ -94,7 +98,7 @@ impl Settings {
     /// Gives most runs a focus. Those with backups or work queues are chosen among the others.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
         // Those about the broker are for one of five of the other runs.
-        let [of_nodes @ .., _, _, _, _, _, _, _, _, _] = Focus::ALL;
+        let [of_nodes @ .., _, _, _, _, _, _, _, _, _, _] = Focus::ALL;
         let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
         let focus = match chance.one_in(3) {
             true => chance.pick(&of_nodes),
@@ -125,6 +129,15 @@ impl Settings {
             self.backups = BackupSettings { count: 1, pause_micros: 4_000_000, new_nodes: 1 };
         }
         self
+    }
+
+    /// Gives one of ten runs without a focus the focus [`Focus::SlowMachines`].
+    pub(super) fn with_slow_machines(self, mut chance: Chance) -> Self {
+        if chance.one_in(10) && self.focus.is_none() {
+            self.only(Focus::SlowMachines, &mut chance)
+        } else {
+            self
+        }
     }
 
     /// The run with this focus, and without other trouble.
@@ -211,6 +224,7 @@ impl Settings {
             }
             Focus::DamagedEntries => self.damage_entries(chance),
             Focus::Zones => self.spread_over_zones(chance),
+            Focus::SlowMachines => self.slow_down(chance),
             Focus::Transactions => self.run_transactions(chance),
             Focus::Backups => self.take_backups(chance),
             Focus::Queues => unreachable!("`with_queues` chooses these runs"),
@@ -329,6 +343,19 @@ impl Settings {
         let layouts = [("abc", 3), ("aabc", 4), ("aabbc", 5), ("aabbc", 5), ("aaabc", 5), ("aabbcc", 6)];
         (self.zones, self.nodes) = chance.pick(&layouts).unwrap_or(("abc", 3));
         (self.admin_micros, self.pause_micros, self.storm_micros) = (0, 30_000, 16_000_000);
+    }
+
+    /// A vote or a pause takes about as long as the longest election timeout of fast machines, or longer. Clients are patient.
+    fn slow_down(&mut self, chance: &mut Chance) {
+        self.spread_over_zones(chance);
+        let micros = chance.between(400_000, 700_000);
+        self.slowness =
+            Some(if chance.one_in(2) { Slowness::Disks { micros } } else { Slowness::Processors { micros } });
+        self.tolerates_pauses = true;
+        self.request_micros = 2_500_000;
+        self.expiry_micros = 3_600_000_000;
+        self.pause_micros = 150_000;
+        self.storm_micros = 35_000_000;
     }
 
     /// Frequent changes of leaders while replicas move, and these faults.

@@ -93,7 +93,8 @@ fn a_master_key_stays_until_a_node_that_missed_the_rotation_is_back() {
         reload(cluster, 0..2).unwrap();
         rotate().await.unwrap();
         cluster.kill(2);
-        cluster.wait("the others rotate", |_| node.keyring().report().completed == 2).await;
+        let has_rotated = |node: &NodeHandle| node.keyring().report().completed == 2;
+        cluster.wait("the others rotate", |cluster| cluster.handles().iter().all(has_rotated)).await;
         let retired = node.keyring().retire(master_id(0), node.cause(None), WAIT).await;
         assert_eq!(retired, Err(KeysError::NoAnswer { node: NodeId(2) }));
         cluster.produce_marked(4).await;
@@ -122,6 +123,8 @@ fn a_retirement_waits_for_a_node_that_has_just_started() {
             ..Fault::next(Operation::Sync, Failure::Io).on_path(".key")
         });
         cluster.start(follower).await;
+        let reaches_all = |number| cluster.links.members_of(NodeId(number)).len() == 3;
+        cluster.wait("it is connected", |_| (0..NODES).all(reaches_all)).await;
         let (repaired, clock) = (cluster.now() + WAIT, cluster.test.clone());
         cluster.test.spawn(Box::pin(async move {
             clock.sleep(WAIT).await;

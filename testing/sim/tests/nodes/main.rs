@@ -31,6 +31,7 @@ mod queues;
 mod rebalancing;
 mod retention;
 mod scale_out;
+mod scrubs;
 mod seeds;
 mod slow_disks;
 mod slow_machines;

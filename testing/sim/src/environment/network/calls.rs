@@ -87,6 +87,22 @@ impl Link {
         answer.map_err(|reason| TransportError::BulkRefused { node, reason })
     }
 
+    /// Sends an echo, and returns when it has come back. A paused process answers when it continues.
+    pub(super) async fn round_trip(&self, node: NodeId, within: Duration) -> Result<(), TransportError> {
+        let Server { process, serial, .. } = self.server(node)?;
+        let there_and_back = async {
+            self.travel(self.node, node, serial).await?;
+            let (done, answer) = oneshot::channel();
+            process.spawn(Box::pin(async move { done.send(()).unwrap_or_default() }));
+            answer.await.map_err(|_| TransportError::NotConnected { node })?;
+            self.travel(node, self.node, serial).await
+        };
+        let late =
+            TransportError::Timeout { peer: Remote::Node(node), action: "answer an echo", limit: within };
+        let executor: &dyn Executor = &self.process;
+        executor.timeout(within, there_and_back).await.unwrap_or(Err(late))
+    }
+
     /// Starts a transfer.
     pub(super) async fn open(
         &self,

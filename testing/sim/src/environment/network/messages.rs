@@ -119,8 +119,13 @@ impl Network for Link {
         Box::pin(self.open(from, request, position))
     }
 
-    fn echo<'a>(&'a self, to: NodeId, _: &'a [u8], _: Duration) -> Later<'a, Result<(), TransportError>> {
-        Box::pin(std::future::ready(Err(TransportError::NotConnected { node: to })))
+    fn echo<'a>(
+        &'a self,
+        to: NodeId,
+        _: &'a [u8],
+        within: Duration,
+    ) -> Later<'a, Result<(), TransportError>> {
+        Box::pin(self.round_trip(to, within))
     }
 
     fn know(&self, directory: Directory) {

@@ -49,11 +49,11 @@ impl<R: Send + 'static> Process<R> {
         self.processes.now()
     }
 
-    /// Whether the process is paused.
+    /// Whether the process is paused by [`Processes::pause`].
     #[must_use]
     pub fn is_paused(&self) -> bool {
         let state = locked(&self.processes.state);
-        state.paused_until(self.number) > state.now
+        state.processes.get(&self.number).is_some_and(|running| running.paused_until > state.now)
     }
 
     /// Reports something to the simulation, unless the process was killed.
