@@ -5,7 +5,7 @@
 //!    none, the next connected member gets it, because that one may have a replica.
 //! 3. The receiver answers with the permissions of the client. It trusts the sender about who that is, as it
 //!    trusts every member with the raft log. It checks the client's certificate against its own revocations.
-//!    Roles and address go along once all nodes can read them. A receiver whose rules need them asks for a retry without them.
+//!    The client's roles and address go along.
 //!
 //! A request is sent again only if the error says that nothing was done. So no change happens twice.
 //!
@@ -35,7 +35,7 @@ use crate::error::{BrokerError, not_ready};
 const OPEN_MAX: usize = 4;
 /// Largest payload of a forwarded request, except for dead letters.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
-/// Largest answer, except for dead letters. Release 0.1 takes no more.
+/// Largest answer, except for dead letters.
 pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// How long a request is repeated. That is enough for an election.
 pub(crate) const RETRIES_MAX: Duration = Duration::from_secs(3);
@@ -155,14 +155,6 @@ impl Forwarder<'_> {
         self.send(node, request, payload).await
     }
 
-    fn attributes(self) -> Option<Attributes> {
-        let are_sent = self.context.principal.is_some() && self.context.handle()?.catalogue().knows_denials();
-        are_sent.then(|| Attributes {
-            roles: self.context.roles(),
-            address: self.context.address.map(|address| address.ip()),
-        })
-    }
-
     /// Lets `node` answer, without waiting for a turn.
     pub(crate) async fn send(
         self,
@@ -188,7 +180,10 @@ impl Forwarder<'_> {
             certificate: self.context.certificate,
             request,
             payload: payload.to_vec(),
-            attributes: self.attributes(),
+            attributes: Attributes {
+                roles: self.context.roles(),
+                address: self.context.address.map(|address| address.ip()),
+            },
         };
         let invalid = |reason: String| BrokerError::InvalidRequest { reason }.reply();
         let bytes = forwarded.encode().map_err(|error| invalid(error.to_string()))?;

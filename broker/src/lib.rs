@@ -92,7 +92,7 @@ use tidelog_wire::ids::{CertificateId, NodeId};
 pub use access::Access;
 pub use access::authentication::{Hashing, LoginKeys, Users};
 pub use access::quotas::{Admitted, Meter};
-pub use access::tokens::{StaleKeys, Tokens};
+pub use access::tokens::Tokens;
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use channels::{Channels, epoch_base_at};
@@ -121,7 +121,6 @@ pub use records::batches::Checked;
 pub use records::channel_appends::{
     APPENDED_RECORDS_MAX, AppendedRecords, ChannelAppend, NewHeader, NewRecord,
 };
-pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, NoBudget, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
@@ -132,6 +131,7 @@ pub use records::sizes::LogSize;
 pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
 pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
+pub use tidelog_messages::protocol::Isolation;
 pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions};
 
 /// The API of a node for one client of a front-end. It has the methods of that client's [`Context`], too.

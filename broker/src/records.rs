@@ -13,7 +13,7 @@
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
 //! | `committed` | hides the records of aborted transactions |
-//! | `search`, `browse` | filtered and decoded records of a channel; the request of release 0.1 for those of one log |
+//! | `search` | filtered and decoded records of a channel |
 //! | `schemas` | keys and values with a schema, as JSON |
 //! | `watch` | which of many logs have new records |
 //! | `zone_reads` | which replica serves a consumer in a zone |
@@ -26,7 +26,6 @@
 mod archive;
 mod archive_questions;
 pub(crate) mod batches;
-pub(crate) mod browse;
 pub(crate) mod budget;
 pub(crate) mod channel_appends;
 mod checks;

@@ -23,8 +23,8 @@ use crate::error::invalid_request;
 use crate::forwarding::{ANSWER_BYTES_MAX, Local, carries_records};
 use crate::transactions::peers;
 use crate::{
-    AppendedRecords, Broker, BrokerError, ChannelAppend, Context, DescribedSetting, Features, Isolation,
-    Later, NewSettings, SettingChange, SettingSource,
+    AppendedRecords, Broker, BrokerError, ChannelAppend, Context, DescribedSetting, Features, Later,
+    NewSettings, SettingChange, SettingSource,
 };
 
 /// Longest wait for a quota.
@@ -90,7 +90,7 @@ impl Broker {
         if let Request::Queues(request) = request {
             return self.queues().answer(request, payload).await;
         }
-        if !matches!(request, Request::Produce { .. } | Request::Copy { .. } | Request::Import { .. }) {
+        if !matches!(request, Request::Produce { .. } | Request::Copy { .. }) {
             return self.answer(request).await;
         }
         self.records().append(&request, payload).await.await.map(Answer::from)
@@ -134,17 +134,9 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
             let Forwarded { principal, certificate, request, payload, attributes } = forwarded;
             let (node, what, is_unlimited) = (own.node(), request.name(), carries_records(&request));
-            let address = attributes.as_ref().and_then(|known| Some((known.address?, 0).into()));
+            let address = attributes.address.map(|ip| (ip, 0).into());
             let broker = own.serving(own.for_caller(principal, address, certificate));
-            if let Some(attributes) = attributes {
-                broker.set_roles(attributes.roles);
-            } else if broker.limited_client().is_some()
-                && own
-                    .handle()
-                    .is_some_and(|handle| handle.catalogue().acls().keys().any(|key| key.needs_attributes()))
-            {
-                return Bytes::new();
-            }
+            broker.set_roles(attributes.roles);
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
             let encoded = Forwarded::encode_answer(&answer)
                 .ok()
@@ -164,10 +156,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
         Request::CopyKeys(request) => Box::pin(records.answer_copy_keys(request)).await,
         Request::Archive => records.archive().await.map(Answer::Archive),
-        Request::Backup(step) => records.back_up(step, None).await.map(Answer::Backup),
-        Request::ExpiringBackup { step, keep_ms } => {
-            records.back_up(step, Some(keep_ms)).await.map(Answer::Backup)
-        }
+        Request::Backup { step, keep_ms } => records.back_up(step, keep_ms).await.map(Answer::Backup),
         Request::Barrier { token, group, step } => {
             Ok(Answer::Barrier { noted: broker.transactions().backup_barrier(token, group, step).await? })
         }
@@ -210,19 +199,14 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Events(request) => broker.monitoring().events(request).await.map(Answer::Events),
         Request::Usage(request) => broker.monitoring().usage(request).await.map(Answer::Usage),
         Request::Search(request) => records.answer_search(request).await.map(Answer::Search),
-        Request::Browse(page) => records.browse(page, Isolation::Uncommitted).await.map(Answer::Browsed),
-        Request::BrowseCommitted(at) => records.browse(at, Isolation::Committed).await.map(Answer::Browsed),
         Request::Transactions(request) => broker.transactions().answer(request).await,
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
         Request::Mirror(request) => mirror(broker, *request).await,
         Request::Keys(request) => keys(broker, request).await,
         Request::Append(_) => Err(invalid_request!("only nodes send Append")),
-        Request::Produce { .. }
-        | Request::Copy { .. }
-        | Request::Import { .. }
-        | Request::Fetch(_)
-        | Request::FetchCommitted(_)
-        | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.name())),
+        Request::Produce { .. } | Request::Copy { .. } | Request::Fetch(_) | Request::Echo { .. } => {
+            Err(invalid_request!("{} needs a payload", request.name()))
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Scenarios over a real node. Rules that need no node have their tests beside them.
 
 mod access;
-mod browse;
 mod budgets;
 mod certificates;
 mod checks;
@@ -23,7 +22,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
-use tidelog_messages::protocol::{ChannelStart, CursorInfo, FetchRequest, NewChannel, OffsetSpec};
+use tidelog_messages::protocol::{
+    ChannelStart, CopyPurpose, CursorInfo, FetchRequest, NewChannel, OffsetSpec,
+};
+use tidelog_testkit::eventually_async;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
@@ -54,7 +56,16 @@ async fn copy(
 ) -> Result<Acknowledged, BrokerError> {
     broker
         .records()
-        .append(&tidelog_messages::protocol::Request::Copy { log, base, chain, after }, batch)
+        .append(
+            &tidelog_messages::protocol::Request::Copy {
+                log,
+                base,
+                chain,
+                after,
+                purpose: CopyPurpose::Restore,
+            },
+            batch,
+        )
         .await
         .await
 }
@@ -65,7 +76,15 @@ fn new(name: &str) -> NewChannel {
 
 fn fetch(log: LogId, offset: u64) -> FetchRequest {
     let offset = Offset(offset);
-    FetchRequest { log, offset, max_bytes: 1 << 20, min_bytes: 1, max_wait_ms: 0, any_replica: false }
+    FetchRequest {
+        log,
+        offset,
+        max_bytes: 1 << 20,
+        min_bytes: 1,
+        max_wait_ms: 0,
+        any_replica: false,
+        isolation: Isolation::Uncommitted,
+    }
 }
 
 /// A batch without its base offset and leader epoch, which the log writes.
@@ -113,7 +132,7 @@ impl ResponseBudget for Counted {
 }
 
 async fn fetched(broker: &Broker, request: FetchRequest) -> Result<Fetched, BrokerError> {
-    broker.records().fetch(&request, Isolation::Uncommitted, &mut Counted::default()).await
+    broker.records().fetch(&request, &mut Counted::default()).await
 }
 
 /// Longest time for an answer that does not wait for a deadline.
@@ -289,10 +308,7 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
     let tiny = FetchRequest { max_bytes: 1, ..fetch(log, 0) };
     // The fetch reserves memory for what it may read, and keeps what it has read.
     let mut budget = Counted::default();
-    assert_eq!(
-        broker.records().fetch(&tiny, Isolation::Uncommitted, &mut budget).await.unwrap().batches.len(),
-        1
-    );
+    assert_eq!(broker.records().fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
     assert_eq!((budget.most, budget.bytes), (LIMITS.batch_bytes, one));
     let two = FetchRequest { max_bytes: u32::try_from(2 * one).unwrap(), ..fetch(log, 0) };
     let found = fetched(&broker, two).await.unwrap();
@@ -308,7 +324,7 @@ async fn with_scarce_memory_a_fetch_waits_only_for_its_first_batch_and_not_for_m
     broker.records().produce(log, batch.clone()).await.unwrap();
     let mut scarce = Counted { is_scarce: true, refusals: 1, ..Counted::default() };
     let request = FetchRequest { min_bytes: 1 << 20, max_wait_ms: 30_000, ..fetch(log, 0) };
-    let fetching = broker.records().fetch(&request, Isolation::Uncommitted, &mut scarce);
+    let fetching = broker.records().fetch(&request, &mut scarce);
     let found = tokio::time::timeout(PROMPT, fetching).await.expect("the fetch waits for more").unwrap();
     assert_eq!((scarce.most, scarce.bytes), (batch.len(), batch.len()));
     assert_eq!(found.batches.len(), 1);
@@ -324,13 +340,12 @@ async fn a_fetch_without_free_budget_is_told_to_retry() {
     node.broker(LIMITS).records().produce(log, batch_of(&["x"])).await.unwrap();
     let hasty = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
     let mut full = Counted { full: true, ..Counted::default() };
-    let error = hasty.records().fetch(&fetch(log, 0), Isolation::Uncommitted, &mut full).await.unwrap_err();
+    let error = hasty.records().fetch(&fetch(log, 0), &mut full).await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
     let broker = node.broker(LIMITS);
     let stopping = async { broker.begin_stop() };
     let request = fetch(log, 0);
-    let (error, ()) =
-        tokio::join!(broker.records().fetch(&request, Isolation::Uncommitted, &mut full), stopping);
+    let (error, ()) = tokio::join!(broker.records().fetch(&request, &mut full), stopping);
     assert_eq!(error, Err(ProposeError::Stopping.into()));
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tidelog_messages::access::{Acl, UserKeys};
 use tidelog_messages::protocol::{
     AccessRequest, Answer, AnswerFrame, CHANNELS_PER_REQUEST_MAX, ChannelOptions, ClusterInfo, Commit,
-    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CreatedChannel, CursorInfo,
+    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CopyPurpose, CreatedChannel, CursorInfo,
     DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
     Request, Retry, SettingInfo, VerifiedPart,
 };
@@ -700,7 +700,8 @@ impl Client {
         (base, chain, after): (Offset, Chain, Option<Chain>),
         batch: Bytes,
     ) -> Result<Appended, ClientError> {
-        self.append_with(channel, log, Request::Copy { log, base, chain, after }, batch).await
+        let request = Request::Copy { log, base, chain, after, purpose: CopyPurpose::Restore };
+        self.append_with(channel, log, request, batch).await
     }
 
     async fn append_with(

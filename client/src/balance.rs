@@ -1,4 +1,4 @@
-//! Shows and steers the balance of the cluster. A node of release 0.1 refuses these requests.
+//! Shows and steers the balance of the cluster.
 
 use tidelog_messages::protocol::{
     Answer, BalanceAnswer, BalancePlan, BalanceRequest, ReplicaProgress, Request,

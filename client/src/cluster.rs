@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::protocol::{
-    Answer, AnswerFrame, ChannelInfo, ErrorReply, MetadataInfo, NodeInfo, PartitionInfo, Request,
+    Answer, AnswerFrame, ChannelInfo, MetadataInfo, NodeInfo, PartitionInfo, Request,
 };
 use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::limits;
@@ -363,24 +363,8 @@ impl Cluster {
         }
     }
 
-    /// Sends one request to one node and waits for the answer. A node of release 0.1 gets the form that it knows.
+    /// Sends one request to one node and waits for the answer.
     pub(crate) async fn call(
-        &self,
-        node: NodeId,
-        lane: Lane,
-        request: &Request,
-        payload: Bytes,
-        deadline: Instant,
-    ) -> Result<AnswerFrame, CallError> {
-        let answered = self.send(node, lane, request, payload.clone(), deadline).await?;
-        let is_unknown = answered.answer.as_ref().is_err_and(ErrorReply::is_undecodable);
-        match is_unknown.then(|| request.without_transactions()).flatten() {
-            Some(older) => Box::pin(self.send(node, lane, &older, payload, deadline)).await,
-            None => Ok(answered),
-        }
-    }
-
-    async fn send(
         &self,
         node: NodeId,
         lane: Lane,

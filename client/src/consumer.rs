@@ -29,7 +29,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_messages::protocol::{Answer, AnswerFrame, ErrorCode, FetchRequest, OffsetSpec, Request};
+use tidelog_messages::protocol::{
+    Answer, AnswerFrame, ErrorCode, FetchRequest, Isolation, OffsetSpec, Request,
+};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::records::{Record, Records, RecordsError};
@@ -92,8 +94,6 @@ pub struct Consumer {
 }
 
 type Answered = Result<(NodeId, AnswerFrame), ClientError>;
-/// The request for committed records, or that for all.
-type FetchKind = fn(FetchRequest) -> Request;
 
 /// A fetch in the background. Dropping it cancels the fetch.
 #[derive(Debug)]
@@ -202,22 +202,13 @@ impl Consumer {
             answered = self.await_fetch().await;
         }
         let (node, answered) = answered?;
-        let (end, high_watermark, log_start, next_offset, compacted_to) = match answered.answer {
-            Ok(Answer::Fetched { high_watermark, log_start, next_offset, compacted_to }) => {
-                (high_watermark, high_watermark, log_start, next_offset, compacted_to)
-            }
-            Ok(Answer::FetchedCommitted {
-                last_stable_offset,
-                high_watermark,
-                log_start,
-                next_offset,
-                compacted_to,
-            }) => (last_stable_offset, high_watermark, log_start, next_offset, compacted_to),
-            _ => {
-                let (what, outcome) = ("Fetch".to_owned(), Outcome::NotCommitted);
-                return Err(ClientError::UnexpectedAnswer { node, what, outcome });
-            }
+        let Ok(Answer::Fetched { high_watermark, last_stable_offset, log_start, next_offset, compacted_to }) =
+            answered.answer
+        else {
+            let what = "Fetch".to_owned();
+            return Err(ClientError::UnexpectedAnswer { node, what, outcome: Outcome::NotCommitted });
         };
+        let end = if self.options.uncommitted { high_watermark } else { last_stable_offset };
         let (batches, next) =
             check_batches(answered.payload, self.log, self.next, log_start, compacted_to, node)?;
         if batches.is_empty() && next_offset <= compacted_to {
@@ -277,6 +268,7 @@ impl Consumer {
             min_bytes: self.options.min_bytes,
             max_wait_ms: u32::try_from(self.options.max_wait.as_millis()).unwrap_or(u32::MAX),
             any_replica: self.options.any_replica || self.options.node.is_some(),
+            isolation: if self.options.uncommitted { Isolation::Uncommitted } else { Isolation::Committed },
         };
         let target = match self.options.node {
             Some(node) => Target::Node(NodeId(node)),
@@ -284,13 +276,10 @@ impl Consumer {
             None => leader_of(&self.channel, self.log),
         };
         let (client, channel) = (self.client.clone(), self.channel.clone());
-        let kind: FetchKind = if self.options.uncommitted { Request::Fetch } else { Request::FetchCommitted };
         let task = tokio::spawn(async move {
             let is_named = matches!(target, Target::Node(_));
-            match fetch_at(&client, target, kind, &request).await {
-                Err(error) if !is_named => {
-                    fetch_from_other_replica(&client, &channel, kind, request, error).await
-                }
+            match fetch_at(&client, target, &request).await {
+                Err(error) if !is_named => fetch_from_other_replica(&client, &channel, request, error).await,
                 answered => answered,
             }
         });
@@ -298,12 +287,12 @@ impl Consumer {
     }
 }
 
-async fn fetch_at(client: &Client, target: Target, kind: FetchKind, request: &FetchRequest) -> Answered {
+async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> Answered {
     let wait = Duration::from_millis(request.max_wait_ms.into());
     let call = Call {
         target,
         lane: Lane::Fetch,
-        request: &kind(request.clone()),
+        request: &Request::Fetch(request.clone()),
         payload: Bytes::new(),
         deadline: Instant::now() + wait + client.cluster.options.request_timeout,
         attempt: wait + client.attempt(),
@@ -316,7 +305,6 @@ async fn fetch_at(client: &Client, target: Target, kind: FetchKind, request: &Fe
 async fn fetch_from_other_replica(
     client: &Client,
     channel: &str,
-    kind: FetchKind,
     request: FetchRequest,
     error: ClientError,
 ) -> Answered {
@@ -329,7 +317,7 @@ async fn fetch_from_other_replica(
     let replicas = client.cluster.known_replicas(channel, request.log);
     let others = client.cluster.nodes().into_iter();
     for node in others.filter(|node| node != damaged && replicas.contains(node)) {
-        if let Ok(answered) = fetch_at(client, Target::Node(node), kind, &request).await {
+        if let Ok(answered) = fetch_at(client, Target::Node(node), &request).await {
             return Ok(answered);
         }
     }

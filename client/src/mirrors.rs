@@ -1,4 +1,4 @@
-//! Shows and manages mirrors. A node of release 0.1 refuses these requests.
+//! Shows and manages mirrors.
 //!
 //! Not here: promoting and verifying, which take many requests (`tidelog-operations`).
 

@@ -61,7 +61,7 @@ impl Client {
     /// - [`ClientError::Refused`]: the client lacks the permission to describe the cluster.
     /// - [`ClientError::Untrusted`], [`ClientError::WrongCluster`].
     pub async fn health(&self) -> Result<Health, ClientError> {
-        let (request, deadline) = (Request::Health(HealthRequest::FullVerdict), self.deadline());
+        let (request, deadline) = (Request::Health(HealthRequest::Verdict), self.deadline());
         loop {
             match self.most_current(&request).await {
                 Ok((_, Answer::Health(health))) => return Ok(*health),
@@ -130,7 +130,7 @@ impl Client {
     /// leader does not answer.
     ///
     /// # Errors
-    /// [`ClientError::Refused`], also by a node of release 0.1; [`ClientError::Timeout`].
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, ClientError> {
         let request = Request::Usage(UsageRequest::Starts { channel: channel.to_owned() });
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Starts(starts)) => starts)
@@ -157,7 +157,7 @@ impl Client {
     /// Returns the sums of the work queues that the client may see, by share group and channel, and the stuck ones.
     ///
     /// # Errors
-    /// [`ClientError::Refused`], also from a node of release 0.1; [`ClientError::Timeout`].
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn queue_usage(&self) -> Result<QueueUsage, ClientError> {
         let request = Request::Usage(UsageRequest::Queues);
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Queues(queues)) => queues)
@@ -166,7 +166,7 @@ impl Client {
     /// Returns who reads a channel. [`ChannelReaders::unknown`] says why there may be further readers.
     ///
     /// # Errors
-    /// [`ClientError::Refused`], also by a node of release 0.1; [`ClientError::Timeout`].
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn channel_readers(&self, channel: &str) -> Result<ChannelReaders, ClientError> {
         let request = Request::Usage(UsageRequest::Readers { channel: channel.to_owned() });
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Readers(readers)) => *readers)
@@ -175,7 +175,7 @@ impl Client {
     /// Returns the open connections of clients to all nodes, and the nodes that have not answered.
     ///
     /// # Errors
-    /// [`ClientError::Refused`], also by a node of release 0.1; [`ClientError::Timeout`].
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn connections(&self, filter: ConnectionFilter) -> Result<ConnectionList, ClientError> {
         let request = Request::Usage(UsageRequest::Connections(filter));
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Connections(list)) => list)
@@ -190,7 +190,7 @@ impl Client {
     /// Returns the name of the cluster as one node knows it, or `None` if it has none. It needs no permission.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] by a node of release 0.1; [`ClientError::Timeout`].
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn cluster_name(&self) -> Result<Option<String>, ClientError> {
         ask!(self, Target::Any, Request::ClusterName { new: None }, Answer::ClusterName(name) => name)
     }
@@ -198,7 +198,7 @@ impl Client {
     /// Changes the name of the cluster.
     ///
     /// # Errors
-    /// [`ClientError::Refused`], also during an upgrade from release 0.1; [`ClientError::Timeout`];
+    /// [`ClientError::Refused`], also until all nodes are upgraded; [`ClientError::Timeout`];
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
     pub async fn rename_cluster(&self, name: &str) -> Result<(), ClientError> {
         let request = Request::ClusterName { new: Some(name.to_owned()) };

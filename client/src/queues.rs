@@ -1,7 +1,7 @@
 //! Requests about share groups and their work queues. `docs/applications/queues.md` explains them.
 //!
 //! A node that does not coordinate a group names the one that does, so the client needs to know nothing about
-//! coordinators. Nodes of release 0.1 refuse all these requests: see [`crate::ErrorReply::is_undecodable`].
+//! coordinators.
 //!
 //! Not here: taking and acknowledging records (`worker`).
 

@@ -40,8 +40,7 @@ impl Cluster for Client {
         payload: Bytes,
     ) -> PendingAnswer<'_, RequestError> {
         let leader = leader_of(channel, log);
-        let has_batch =
-            matches!(request, Request::Produce { .. } | Request::Copy { .. } | Request::Import { .. });
+        let has_batch = matches!(request, Request::Produce { .. } | Request::Copy { .. });
         let lane = if has_batch { Lane::Produce } else { Lane::Control };
         Box::pin(
             async move { Ok(self.answer(Call { lane, payload, ..self.call_of(leader, &request) }).await?.1) },

@@ -51,16 +51,13 @@ async fn outcomes(deliveries: Vec<Delivery>) -> Vec<Result<u64, ClientError>> {
 }
 
 #[tokio::test]
-async fn nodes_without_transactions_get_the_requests_that_they_know() {
+async fn nodes_of_an_older_protocol_version_are_refused_with_the_next_step() {
     let cluster = FakeCluster::start().await;
-    cluster.with(|state| state.first_release = true);
-    let client = client(&cluster);
-    let mut consumer = client.consumer(CHANNEL, 0, Start::Latest, ConsumerOptions::default()).await.unwrap();
-    let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
-    all_delivered(send(&producer, &values(0..10)).await).await;
-    let fetched = consumer.poll().await.unwrap();
-    assert_eq!((fetched.records.len(), fetched.end), (10, Offset(10)));
-    assert!(client.health().await.unwrap().current);
+    cluster.with(|state| state.is_outdated = true);
+    let error = client(&cluster).metadata(None).await.unwrap_err();
+    assert!(matches!(error, ClientError::Protocol { .. }), "{error}");
+    let expected = "E1528 protocol: the client speaks versions 2 to 2, the node 1 to 1: upgrade the nodes";
+    assert!(error.to_string().contains(expected), "{error}");
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tidelog_broker::{StaleKeys, Tokens};
-use tidelog_messages::protocol::{TokenError, TokenLogin};
+use tidelog_broker::Tokens;
+use tidelog_messages::protocol::{StaleKeys, TokenError, TokenLogin};
 use tidelog_oidc::{Error, Login, Provider, Status};
 
 /// Where the provider sends a browser back to the console.

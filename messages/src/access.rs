@@ -294,10 +294,13 @@ enum_table! {
 /// Operations that a rule allows or denies.
 pub type Operations = BTreeSet<Operation>;
 
-/// One bit for each operation (2 bytes), in the order of [`Operation::ALL`].
-impl Field for Operations {
+/// Operations as they are stored: one bit for each (2 bytes), in the order of [`Operation::ALL`].
+#[derive(Debug)]
+pub struct OperationBits(pub Operations);
+
+impl Field for OperationBits {
     fn write(&self, out: &mut FieldWriter) {
-        let bit = |bits, operation| bits << 1 | u16::from(self.contains(operation));
+        let bit = |bits, operation| bits << 1 | u16::from(self.0.contains(operation));
         out.put(&Operation::ALL.iter().rev().fold(0_u16, bit));
     }
 
@@ -307,7 +310,7 @@ impl Field for Operations {
             return Err(MalformedField { field, problem: "unknown" });
         }
         let named = Operation::ALL.into_iter().enumerate().filter(|(place, _)| bits >> place & 1 == 1);
-        Ok(named.map(|(_, operation)| operation).collect())
+        Ok(Self(named.map(|(_, operation)| operation).collect()))
     }
 }
 

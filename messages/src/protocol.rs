@@ -23,7 +23,6 @@ mod answer;
 mod appends;
 mod backup;
 mod balance;
-mod browse;
 mod calls;
 mod clients;
 mod cluster;
@@ -31,6 +30,7 @@ mod codec;
 mod consumers;
 mod error;
 mod events;
+mod excerpts;
 mod failure;
 mod frame;
 mod health;
@@ -59,7 +59,6 @@ pub use balance::{
     BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
     NodeLoad, PlannedMove, ReplicaProgress,
 };
-pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
 pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, as_cause, unexpected_answer};
 pub use clients::{
     CLIENTS_LISTED_MAX, ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList,
@@ -76,12 +75,13 @@ pub use events::{
     AFFECTED_LISTED_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage,
     EventsRequest,
 };
+pub use excerpts::{BrowsedRecord, Excerpt};
 pub use failure::{ErrorCode, ErrorReply, Retry};
 pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
 pub use health::{
     Affected, AffectedChannel, ArchiveReport, CertificateReport, DamagedLog, DiskReport, Drill, Finding,
-    FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitUse, LossBudget, NextStep,
-    NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
+    FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitScope, LimitUse, LossBudget,
+    NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, StaleKeys, StalledTask, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use keys::{
@@ -103,7 +103,8 @@ pub use queues::{
     Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog,
 };
 pub use request::{
-    CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,
+    CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, CopyPurpose, FetchRequest, Isolation, NewChannel,
+    OffsetSpec, Request,
 };
 pub use search::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan, ScanItem,
@@ -125,7 +126,7 @@ pub use usage::{
 /// The QUIC code with which a node closes a connection because it no longer accepts the client's certificate.
 pub const CLOSE_CODE_CERTIFICATE: u32 = 5;
 
-/// Oldest protocol version that this build speaks.
-pub const VERSION_LOWEST: u16 = 1;
+/// Oldest protocol version that this build speaks. Releases 0.1 and 0.2 speak only version 1.
+pub const VERSION_LOWEST: u16 = 2;
 /// Newest protocol version that this build speaks.
-pub const VERSION_HIGHEST: u16 = 1;
+pub const VERSION_HIGHEST: u16 = 2;

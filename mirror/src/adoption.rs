@@ -241,10 +241,16 @@ async fn ending(
         return Ok(Ending::Empty);
     }
     let last = Offset(end.get().saturating_sub(1));
-    let request =
-        FetchRequest { log, offset: last, max_bytes: 1, min_bytes: 0, max_wait_ms: 0, any_replica: false };
-    let ours =
-        Box::pin(mirrors.broker.records().fetch(&request, Isolation::Uncommitted, &mut NoBudget)).await?;
+    let request = FetchRequest {
+        log,
+        offset: last,
+        max_bytes: 1,
+        min_bytes: 0,
+        max_wait_ms: 0,
+        any_replica: false,
+        isolation: Isolation::Uncommitted,
+    };
+    let ours = Box::pin(mirrors.broker.records().fetch(&request, &mut NoBudget)).await?;
     let batch =
         ours.batches.into_iter().next().and_then(first_batch).filter(|ours| ours.last_offset() == Some(last));
     let length = batch.as_ref().map_or(0, |batch| batch.header().length);

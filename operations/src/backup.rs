@@ -7,8 +7,8 @@
 //!    and saves a later state. So does a group that has split. Then the command begins again, and finds most segments in the store.
 //! 3. It gives their results to the leader of the meta group, which completes the backup.
 //!
-//! Nodes of release 0.1 make no copies, and save their current state. The order of step 2 is enough for them, because
-//! they have no transactions.
+//! A barrier needs apply version 2. Without that, the leaders make no copies, and save their current state. The order of
+//! step 2 is enough then, because there are no transactions.
 //!
 //! [`list`] uses the store directly, so it also works after the cluster is lost.
 //!
@@ -87,10 +87,6 @@ pub struct Taken {
 pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<Taken> {
     let Options { name, channels, keep, reads_back, timeout: limit, seed } = options;
     let info = client.archive().await?;
-    if keep.is_some() && !barrier::is_needed(client).await? {
-        let why = "--keep works only after all nodes are upgraded from release 0.1".to_owned();
-        return Err(OperationError::NotBackedUp { why });
-    }
     for channel in &channels {
         client.channel(channel).await?;
     }
@@ -113,8 +109,7 @@ async fn with_dead_letters(
     mut channels: Vec<String>,
     limit: Duration,
 ) -> Result<Vec<String>> {
-    // Nodes of release 0.1 know no share groups.
-    if channels.is_empty() || !barrier::is_needed(client).await? {
+    if channels.is_empty() {
         return Ok(channels);
     }
     let (mut groups, mut existing) = (client.share_groups().await?, client.metadata(None).await?.channels);

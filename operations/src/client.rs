@@ -10,9 +10,9 @@ use bytes::Bytes;
 use tidelog_messages::protocol::{
     AccessRequest, Answer, ArchiveInfo, ArchivedAccess, BackupProgress, BackupStep, BarrierStep, ChannelInfo,
     ChannelOptions, Cluster, ClusterInfo, ConsumerGroupInfo, ConsumerRequest, CopyKeysRequest, CursorInfo,
-    DeadLetterInfo, ErrorReply, JobProgress, KeyAnswer, KeyRequest, MetadataInfo, MirrorAnswer, MirrorJob,
-    MirrorRequest, NewChannel, OffsetSpec, QueueAnswer, QueueRequest, Request, RequestError,
-    RequestErrorKind, RestoredCopy, SettingInfo, ShareGroupInfo, ShareGroupSummary, unexpected_answer,
+    DeadLetterInfo, JobProgress, KeyAnswer, KeyRequest, MetadataInfo, MirrorAnswer, MirrorJob, MirrorRequest,
+    NewChannel, OffsetSpec, QueueAnswer, QueueRequest, Request, RequestError, RequestErrorKind, RestoredCopy,
+    SettingInfo, ShareGroupInfo, ShareGroupSummary, unexpected_answer,
 };
 use tidelog_messages::quotas::{Entity, Rates};
 use tidelog_node::runtime::{Clock, Executor, Job};
@@ -180,11 +180,7 @@ impl AdminClient {
     /// The ids of the master keys that all running nodes have. `None` if the cluster does not encrypt.
     pub(crate) async fn master_keys(&self) -> Result<Option<BTreeSet<MasterKeyId>>> {
         let request = Request::CopyKeys(CopyKeysRequest::MasterKeys);
-        match ask!(self, Target::Any, request, Answer::MasterKeys(ids) => ids.map(BTreeSet::from_iter)) {
-            // The node has release 0.1.
-            Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => Ok(None),
-            answer => answer,
-        }
+        ask!(self, Target::Any, request, Answer::MasterKeys(ids) => ids.map(BTreeSet::from_iter))
     }
 
     pub(crate) async fn keyed_chains(
@@ -253,10 +249,8 @@ impl AdminClient {
 
     /// If the step completes the backup, the cluster deletes it after the time `keep`.
     pub(crate) async fn back_up(&self, step: BackupStep, keep: Option<Duration>) -> Result<BackupProgress> {
-        let request = match keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)) {
-            Some(keep_ms) => Request::ExpiringBackup { step, keep_ms },
-            None => Request::Backup(step),
-        };
+        let keep_ms = keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+        let request = Request::Backup { step, keep_ms };
         ask!(self, Target::Any, request, Answer::Backup(progress) => progress)
     }
 

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::segment::frame::chain_after;
-use tidelog_messages::protocol::{Request, RequestError};
+use tidelog_messages::protocol::{CopyPurpose, Request, RequestError};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM, StoredBatch};
 use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
@@ -202,10 +202,8 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
     let copy = |step: &Step| -> Copy<'_> {
         let after = step.has_gaps.then_some(step.chain);
         let (log, base, chain) = (target.log, step.base, step.before);
-        let request = match target.is_restore {
-            true => Request::Copy { log, base, chain, after },
-            false => Request::Import { log, base, chain, after },
-        };
+        let purpose = if target.is_restore { CopyPurpose::Restore } else { CopyPurpose::Import };
+        let request = Request::Copy { log, base, chain, after, purpose };
         Box::pin(target.client.append(&target.channel, log, request, step.batch.clone()))
     };
     let mut copies: Vec<Copy<'_>> = steps.iter().map(copy).collect();

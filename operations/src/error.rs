@@ -112,8 +112,6 @@ pub enum OperationError {
          `tidelog health`, and repeat the command; cause: {why}"
     )]
     KeysUnfinished { master: tidelog_wire::keys::MasterKeyId, why: String },
-    #[error("E3521 a node runs a release without encryption; nothing was changed: upgrade all nodes first")]
-    KeysUnsupported,
     #[error(
         "E3522 the check of the keys has not ended; nothing was changed: keep all master keys, remove the cause, and \
          repeat the command; cause: {why}"

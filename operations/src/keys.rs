@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use tidelog_messages::protocol::KeyStatus;
-use tidelog_messages::protocol::{ErrorReply, KeyAnswer, KeyRequest, as_cause};
+use tidelog_messages::protocol::{KeyAnswer, KeyRequest, as_cause};
 use tidelog_wire::keys::MasterKeyId;
 
 use crate::Progress;
@@ -120,9 +120,6 @@ async fn repeat(
                 waits_for
             }
             Ok(answer) => return Ok(answer),
-            Err(error) if error.reply.as_ref().is_some_and(ErrorReply::is_undecodable) => {
-                return Err(OperationError::KeysUnsupported);
-            }
             Err(error) if error.refusal().is_none() && matches!(request, KeyRequest::Finish { .. }) => {
                 error.message
             }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_messages::protocol::{
-    ConsumerRequest, ErrorReply, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request,
+    ConsumerRequest, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request,
 };
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
@@ -100,12 +100,8 @@ async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
             committed: committed.collect(),
         });
     }
-    // The list comes first, because a node cannot forward a question about share groups to a coordinator of release 0.1.
-    let is_listed = match client.share_groups().await {
-        // Nodes of that release have no share groups.
-        Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => false,
-        listed => listed?.iter().any(|group| group.name == name),
-    };
+    // The list comes first, so that a new consumer group needs no coordinator of share groups.
+    let is_listed = client.share_groups().await?.iter().any(|group| group.name == name);
     let found = if is_listed { client.share_group(name).await? } else { None };
     let Some(group) = found else {
         return Ok(GroupBeforeReset { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
@@ -212,11 +208,12 @@ mod tests {
 
     use super::*;
 
-    /// A node without groups, whose coordinators run release 0.1. It answers each request about consumers as `Describe`.
+    /// A node without groups, whose coordinators of share groups are down. It answers each request about
+    /// consumers as `Describe`.
     #[derive(Debug)]
-    struct DuringUpgrade;
+    struct WithoutCoordinators;
 
-    impl Cluster for DuringUpgrade {
+    impl Cluster for WithoutCoordinators {
         type Error = RequestError;
 
         fn call(&self, request: Request, _: Bytes) -> PendingAnswer<'_, RequestError> {
@@ -238,11 +235,11 @@ mod tests {
 
     fn client() -> AdminClient {
         let (executor, clock) = (TokioExecutor::current(), SystemClock::default());
-        AdminClient::new(Arc::new(DuringUpgrade), Arc::new(executor), Arc::new(clock))
+        AdminClient::new(Arc::new(WithoutCoordinators), Arc::new(executor), Arc::new(clock))
     }
 
-    /// Regression: during an upgrade from release 0.1, the admin API could not give a new consumer group its offsets. It
-    /// asked an old coordinator whether the name is that of a share group.
+    /// Regression: the admin API could not give a new consumer group its offsets. It asked a coordinator that gave no
+    /// answer whether the name is that of a share group.
     #[tokio::test]
     async fn a_new_consumer_group_needs_no_coordinator_of_share_groups() {
         assert_eq!(kind_of(&client(), "billing").await.unwrap(), Kind::Consumer);

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, ClientOptions, Profile};
-use tidelog_messages::protocol::{ErrorReply, NodeStatus};
+use tidelog_messages::protocol::NodeStatus;
 use tidelog_node::runtime::{SystemClock, TokioExecutor};
 use tidelog_operations::AdminClient;
 use tidelog_wire::cluster_name::ClusterName;
@@ -87,17 +87,9 @@ pub(crate) fn client_of(profile: Profile, timeouts: Timeouts) -> Result<Client> 
     Ok(Client::new(profile, options)?)
 }
 
-/// The name of the cluster, if it has one. With a node of release 0.1 it has none.
-pub(crate) async fn ask_name(client: &Client) -> Result<Option<String>, ClientError> {
-    match Box::pin(client.cluster_name()).await {
-        Err(error) if error.reply().is_some_and(ErrorReply::is_undecodable) => Ok(None),
-        answered => answered,
-    }
-}
-
 /// What people call the cluster: its name, or else the first digits of its id.
 pub(crate) async fn cluster_name(client: &Client) -> String {
-    let answered = tokio::time::timeout(NAME_WITHIN, ask_name(client)).await;
+    let answered = tokio::time::timeout(NAME_WITHIN, Box::pin(client.cluster_name())).await;
     ClusterName::or_id(answered.ok().and_then(|name| name.ok()?), client.cluster_id())
 }
 
@@ -114,7 +106,7 @@ pub(crate) async fn tell_name_after(command: impl Future<Output = Result<()>>) -
 /// Begins to ask for the name, if the command runs in [`tell_name_after`].
 fn note_reached(client: &Client) {
     let (id, client) = (client.cluster_id(), client.clone());
-    let asked = async move { ask_name(&client).await.ok()? };
+    let asked = async move { Box::pin(client.cluster_name()).await.ok()? };
     CHANGED.try_with(|changed| changed.set(Some((id, tokio::spawn(asked))))).unwrap_or_default();
 }
 

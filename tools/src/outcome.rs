@@ -249,7 +249,6 @@ fn outcome_of(error: &OperationError) -> Outcome {
         | Error::NoBackup { .. }
         | Error::NotEncrypting { .. }
         | Error::Key(_)
-        | Error::KeysUnsupported
         | Error::KeysUnchecked { .. }
         | Error::RevokedInBackup { .. } => Outcome::NotCommitted,
     }

@@ -71,7 +71,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("three-machines", Kind::Serial, "hosts/test_three_machines.py", "follow the page \"Three machines\""),
     task("zones", Kind::Serial, "hosts/test_zones.py", "lose each of three zones under load"),
     task("helm", Kind::Serial, "helm", "install the Helm chart into a real API server, and run its pods"),
-    task("upgrade", Kind::Serial, "release", "roll a loaded cluster from an older build to this one: --from COMMIT"),
+    task("upgrade", Kind::Serial, "release", "stop a loaded cluster of an older build, and start it with this one: --from COMMIT"),
     task("queue-jobs", Kind::Measurement, "queues/test_jobs.py", "kill workers and nodes under 20,000 jobs"),
     task("queue-delays", Kind::Measurement, "queues/test_delays.py", "deliver ten million delayed records"),
     task("queue-speed", Kind::Measurement, "queues/test_speed.py", "compare a work queue with JetStream"),

@@ -19,9 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tidelog_messages::access::Principal;
-use tidelog_messages::protocol::{
-    Answer, BrowsedRecord, ErrorReply, Request, ScanItem, SearchAnswer, SearchRequest,
-};
+use tidelog_messages::protocol::{Answer, ErrorReply, Request, ScanItem, SearchAnswer, SearchRequest};
 use tidelog_messages::quotas::{ANONYMOUS, Direction};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::{narrow, wide};
@@ -110,7 +108,7 @@ impl Access<'_> {
         Ok(())
     }
 
-    /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or browses first waits for the
+    /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or searches first waits for the
     /// client's quota, for at most `wait_max`. After that it fails, and nothing was done.
     pub async fn within_quota<'a>(
         self,
@@ -119,19 +117,19 @@ impl Access<'_> {
         wait_max: Duration,
         answer: impl FnOnce(Request) -> BoxFuture<'a, Result<Answer, ErrorReply>>,
     ) -> Result<Answer, ErrorReply> {
-        let browses =
-            matches!(request, Request::Browse(_) | Request::BrowseCommitted(_) | Request::Search(_));
-        if self.context.principal.is_none() || !(browses || request.takes_payload()) {
+        let searches = matches!(request, Request::Search(_));
+        if self.context.principal.is_none() || !(searches || request.takes_payload()) {
             return answer(request).await;
         }
         let meter = self.meter();
-        let turn =
-            async { if browses { meter.admit_page().await } else { meter.admit_produce(None, bytes).await } };
+        let turn = async {
+            if searches { meter.admit_page().await } else { meter.admit_produce(None, bytes).await }
+        };
         let turn = self.context.effects().timeout(wait_max, Box::pin(turn)).await;
         let late =
             |_| BrokerError::OverQuota { node: self.context.node(), seconds: wait_max.as_secs() }.reply();
         let Some(mut admitted) = turn.map_err(late)? else { return answer(request).await };
-        if !browses {
+        if !searches {
             admitted.settle_produce();
         }
         // The debt of a whole page could outlast the time that the next step may wait.
@@ -140,7 +138,7 @@ impl Access<'_> {
             search.bytes_max = search.bytes_max.min(burst);
         }
         let answered = answer(request).await;
-        if let (true, Ok(page)) = (browses, &answered) {
+        if let (true, Ok(page)) = (searches, &answered) {
             meter.settle_fetch(&mut admitted, None, shown_bytes(page));
         }
         answered
@@ -150,7 +148,6 @@ impl Access<'_> {
 /// The bytes of the keys, values and headers in a page.
 fn shown_bytes(page: &Answer) -> usize {
     match page {
-        Answer::Browsed(page) => page.records.iter().map(BrowsedRecord::bytes).sum(),
         Answer::Search(SearchAnswer::Page(page)) => {
             page.records.iter().map(|found| found.record.bytes()).sum()
         }

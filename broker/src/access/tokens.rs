@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidelog_messages::access::{Operation, Principal, ROLES_MAX};
-use tidelog_messages::protocol::{Answer, TokenError, TokenLogin};
+use tidelog_messages::protocol::{Answer, StaleKeys, TokenError, TokenLogin};
 use tidelog_state::cluster::events::quoted;
 
 use super::Access;
@@ -32,15 +32,6 @@ pub trait Tokens: std::fmt::Debug + Send + Sync {
 
     /// `None` unless the last refresh of the keys has failed.
     fn stale_keys(&self) -> Option<StaleKeys>;
-}
-
-/// A node cannot refresh the provider's keys.
-#[derive(Clone, Debug)]
-pub struct StaleKeys {
-    /// The last error.
-    pub cause: String,
-    /// Whether it still accepts tokens.
-    pub has_keys: bool,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -123,7 +123,7 @@ impl Access<'_> {
         Ok(answer)
     }
 
-    /// Each node checks a rule itself: a leader of an older release could not even decode a denial.
+    /// Checks a rule, and that all nodes have its apply version.
     async fn checked(self, rule: Acl) -> Result<Acl, BrokerError> {
         rule.check().map_err(invalid)?;
         let is_supported = rule.key().is_plain() || self.context.open()?.catalogue().knows_denials();
@@ -167,7 +167,7 @@ impl Access<'_> {
         Ok(catalogue.quotas().iter().map(|(entity, rates)| (entity.clone(), *rates)).collect())
     }
 
-    /// Each node checks the change itself: a leader of an older release could not even decode it.
+    /// The node checks the change itself, because a dry run proposes nothing.
     async fn change_quota(self, change: QuotaChange, dry_run: bool) -> Result<Answer, BrokerError> {
         let catalogue = self.context.confirmed_catalogue(Operation::AlterConfigs).await?;
         catalogue.check_quota(&change).map_err(|refusal| BrokerError::from(&refusal))?;

@@ -193,7 +193,7 @@ impl Channels<'_> {
         if subject.replicas.is_none() && after.is_read_only() {
             return Err(refused(Setting::ReadOnly, "true", "`true` only for single channels"));
         }
-        // A node of release 0.1 cannot read the newer settings, and tools reset all that they know.
+        // The newer settings need apply version 2, and tools reset all that they know.
         reset.retain(|setting| *setting < Setting::DeliveryDelay || subject.own.get(*setting).is_some());
         if only_check {
             if let Some(channel) = catalogue.channel(name) {

@@ -27,8 +27,8 @@ impl ClusterAdmin<'_> {
         Ok(())
     }
 
-    /// Proposes `name` until the cluster has any name, or the node stops. That needs a majority, and no node of
-    /// release 0.1.
+    /// Proposes `name` until the cluster has any name, or the node stops. That needs a majority, and apply
+    /// version 2.
     pub async fn give_first_name(self, name: ClusterName) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         while self.context.open()?.catalogue().cluster_name().is_none() {

@@ -67,7 +67,7 @@ impl Keys<'_> {
         );
         for (node, report) in reports {
             let Some(report) = report.filter(|_| starts.iter().any(|(other, _)| *other == node)) else {
-                status.unknown.push(format!("node {node} does not answer, or runs release 0.1"));
+                status.unknown.push(format!("node {node} does not answer"));
                 continue;
             };
             report.given.iter().for_each(|id| note(&mut status, *id, |key| key.loaded_by.push(node)));

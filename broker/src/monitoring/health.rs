@@ -15,7 +15,6 @@
 
 mod balance;
 mod findings;
-mod limit_kinds;
 mod mirrors;
 mod report;
 mod survey;
@@ -30,8 +29,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, BalanceConcerns, EventKind, FindingKind, Health, HealthRequest, KeyAnswer, KeyProblems,
-    KeyRequest, Level, NodeReport, OpenRecords, Request, TransactionAnswer, TransactionRequest, UsageRequest,
+    Answer, BalanceConcerns, EventKind, Health, HealthRequest, KeyAnswer, KeyProblems, KeyRequest, Level,
+    NodeReport, OpenRecords, Request, TransactionAnswer, TransactionRequest, UsageRequest,
 };
 use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
@@ -146,13 +145,9 @@ impl Monitoring<'_> {
         self.context.check_cluster(Operation::Describe)?;
         match request {
             // A script may have changed something a moment ago, so no earlier verdict is good enough.
-            HealthRequest::Verdict | HealthRequest::FullVerdict => {
-                let mut health = Health::clone(&*self.verdict(Duration::ZERO).await?);
-                if request == HealthRequest::Verdict {
-                    let newer = health.findings.iter_mut().filter(|one| one.kind > FindingKind::ZoneMajority);
-                    newer.for_each(|one| one.kind = FindingKind::LimitNear);
-                }
-                Ok(Answer::Health(Box::new(health)))
+            HealthRequest::Verdict => {
+                let health = self.verdict(Duration::ZERO).await?;
+                Ok(Answer::Health(Box::new(Health::clone(&health))))
             }
             HealthRequest::Report => Ok(Answer::Report(Box::new(self.report(self.context.open()?)))),
             // It takes no turn, so clients could use up the RPCs of the node with it.
@@ -268,8 +263,7 @@ impl Monitoring<'_> {
         far.chain(near).chain([own]).map(|report| (report.node, report)).collect()
     }
 
-    /// The oldest open transaction of each partition, from the nodes that have reported. A report cannot contain them,
-    /// because nodes of release 0.1 could not decode it.
+    /// The oldest open transaction of each partition, from the nodes that have reported.
     async fn held_partitions(self, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<OpenRecords> {
         let ask = |node: &NodeId| {
             let asked =
@@ -285,7 +279,7 @@ impl Monitoring<'_> {
         answers.flat_map(of_node).collect()
     }
 
-    /// The work queues that may be a finding, from the nodes that have reported. A cluster with nodes of release 0.1 has no subscription.
+    /// The work queues that may be a finding, from the nodes that have reported.
     async fn stuck_queues(self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
         let ask = |node: &NodeId| {
             let request = Request::Usage(UsageRequest::NodeQueues { with_ages: false });

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::Isolation;
 use tidelog_state::queues::Due;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::limits::MIB;
@@ -16,7 +17,6 @@ use tidelog_wire::records::with_records;
 use super::WorkQueues;
 use super::delays::Delays;
 use super::pages::{Access, Page, RecordLookup};
-use crate::records::committed::Isolation;
 
 /// Most bytes that the queues of a node have read ahead. They share them as they share the cache of times.
 pub(super) const AHEAD_BYTES_MAX: usize = 16 * MIB;

@@ -52,6 +52,7 @@ use super::{Shared, WorkQueues};
 use crate::effects::{Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
+use crate::records::committed::visible_to;
 
 /// Most jobs that wait for one queue, and most jobs of one round.
 const JOBS_MAX: usize = 4096;
@@ -558,7 +559,7 @@ impl QueueLeader {
         let (queues, mut packing, mut failed) = (shared.own(), Packing::new(ask), None);
         let reader =
             queues.context.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
-        let end = reader.seeing(self.state.settings.isolation.visible()).end();
+        let end = reader.seeing(visible_to(self.state.settings.isolation)).end();
         let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
         let start = queues.context.attached()?.log_start(self.task.key.log);
         while knows_keys

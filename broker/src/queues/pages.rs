@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_messages::protocol::Isolation;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::{KIB, MIB};
@@ -17,7 +18,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::WorkQueues;
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
-use crate::records::committed::Isolation;
 use crate::records::fetch::{FetchLimits, LogFetch, NoBudget};
 
 /// Most bytes of kept pages on a node.

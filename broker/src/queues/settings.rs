@@ -7,14 +7,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tidelog_messages::access::Principal;
-use tidelog_messages::protocol::SettingInfo;
+use tidelog_messages::protocol::{Isolation, SettingInfo};
 use tidelog_state::channels::check_name;
 use tidelog_state::queues::Filter;
 pub(crate) use tidelog_state::queues::{COPIES, DEAD_LETTERS};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 
 use crate::error::{BrokerError, invalid_request};
-use crate::records::committed::Isolation;
 
 /// The setting that names the principal for whom the nodes write the letters.
 pub(super) const PRINCIPAL: &str = "errors.deadletterqueue.principal";

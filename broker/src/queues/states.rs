@@ -14,6 +14,7 @@ use super::requests::tenant_of;
 use super::settings::ShareSettings;
 use super::space::Space;
 use super::table::Running;
+use crate::records::committed::visible_to;
 
 /// A queue, with what monitoring needs beside its description.
 #[derive(Debug)]
@@ -43,7 +44,7 @@ impl WorkQueues<'_> {
     ) -> Option<QueueState> {
         let settings = ShareSettings::of(&catalogue.share_groups().owner(key.queue)?.1.settings);
         let reader = handle.reader(key.log)?;
-        let (visible_end, end) = (reader.seeing(settings.isolation.visible()).end(), reader.end());
+        let (visible_end, end) = (reader.seeing(visible_to(settings.isolation)).end(), reader.end());
         let log_start = handle.log_start(key.log)?;
         let of_task = |running: &Running| (running.last_error.clone(), running.unclaimed);
         let (last_error, unclaimed) =

@@ -13,7 +13,7 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, EventKind, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
+    Answer, EventKind, Isolation, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
@@ -32,7 +32,6 @@ use super::{QueueLocation, WorkQueues};
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::Share;
 use crate::place::{self, read_barrier};
-use crate::records::committed::Isolation;
 
 impl WorkQueues<'_> {
     /// Gives the group a queue for each log of the name `channel`, now and later, unless it has them.

@@ -43,6 +43,7 @@ use super::{QueueLocation, WorkQueues};
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 use crate::place;
+use crate::records::committed::visible_to;
 use crate::records::fetch::{ResponseBudget, USUAL_BATCH_BYTES};
 
 /// Most logs from which one request takes records.
@@ -489,7 +490,7 @@ fn divide<'a>(busy: &[&'a Look], records_max: usize) -> Vec<(&'a Look, usize)> {
 impl Survey<'_> {
     /// `None` if this node has no replica of the log.
     fn look(&self, key: QueueKey, group: GroupId) -> Option<Look> {
-        let reader = self.handle.reader(key.log)?.seeing(self.settings.isolation.visible());
+        let reader = self.handle.reader(key.log)?.seeing(visible_to(self.settings.isolation));
         let (end, is_mirrored) = (reader.end(), self.catalogue.mirrored_by(key.log.generation).is_some());
         let look = |queue: &Queue, all: &Queues| {
             let (counts, progress) = (queue.counts(), queue.progress);

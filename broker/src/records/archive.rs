@@ -45,7 +45,7 @@ impl Records<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let handle = self.context.open()?;
         self.context.check_leads(handle, step.group)?;
-        // Release 0.1 cannot read such a manifest.
+        // Such a manifest has format 2, and a downgrade to release 0.1 is possible until the apply version rises.
         if keep_ms.is_some() && !handle.catalogue().has_transactions() {
             let reason = "a backup can expire only after all nodes are upgraded: omit --keep".to_owned();
             return Err(BrokerError::InvalidRequest { reason });

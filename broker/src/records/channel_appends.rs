@@ -215,10 +215,9 @@ impl Records<'_> {
         if let Some(partition) = records.iter().filter_map(|record| record.partition).max() {
             place::group_of(catalogue, LogId { generation, partition })?;
         }
-        if append.idempotency_key.is_some() && !self.all_nodes_relay() {
-            return Err(not_ready!(
-                "the use of idempotency keys, for which each node must have run release 0.2,"
-            ));
+        // The entries for idempotency keys have the apply version of transactions.
+        if append.idempotency_key.is_some() && !self.transactions().are_supported() {
+            return Err(not_ready!("the use of idempotency keys, which needs all nodes upgraded,"));
         }
         Ok((generation, channel.partitions()))
     }

@@ -48,7 +48,7 @@ pub(super) enum BatchSource {
     Import {
         has_gaps: bool,
     },
-    /// Without the permission for a restore, it is an import. Release 0.1 has one request for both.
+    /// Without the permission for a restore, it is an import.
     Restore {
         has_gaps: bool,
     },

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tidelog_engine::log::{LogReader, Visible};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::Outcomes;
+use tidelog_messages::protocol::Isolation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
 use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
@@ -25,23 +26,11 @@ const STEP_BYTES: usize = 4 << 20;
 /// Searches that a node keeps. Each needs at most 100 KiB.
 const SEARCHES_KEPT: usize = 256;
 
-/// Which records a reader gets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Isolation {
-    /// All batches as they are stored, up to the high watermark.
-    #[default]
-    Uncommitted,
-    /// The batches up to the last stable offset. Each aborted one is replaced by a control batch at its last offset.
-    Committed,
-}
-
-impl Isolation {
-    /// Where a log ends for such a reader.
-    pub(crate) const fn visible(self) -> Visible {
-        match self {
-            Self::Uncommitted => Visible::Appended,
-            Self::Committed => Visible::Stable,
-        }
+/// Where a log ends for a reader with this `isolation`.
+pub(crate) const fn visible_to(isolation: Isolation) -> Visible {
+    match isolation {
+        Isolation::Uncommitted => Visible::Appended,
+        Isolation::Committed => Visible::Stable,
     }
 }
 

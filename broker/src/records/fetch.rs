@@ -28,7 +28,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_engine::seeded;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{FetchRequest, Traffic};
+use tidelog_messages::protocol::{FetchRequest, Isolation, Traffic};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::logs::SharedMarks;
 use tidelog_state::machine::Catalogue;
@@ -39,7 +39,7 @@ use tidelog_wire::lengths::wide;
 use tokio::sync::Notify;
 
 use super::Records;
-use super::committed::{Hidden, Isolation};
+use super::committed::{Hidden, visible_to};
 use super::decryption::decrypt;
 use crate::effects::{Deadline, Later};
 use crate::error::{BrokerError, not_ready};
@@ -133,13 +133,12 @@ impl Records<'_> {
     pub async fn fetch(
         self,
         request: &FetchRequest,
-        isolation: Isolation,
         budget: &mut impl ResponseBudget,
     ) -> Result<Fetched, BrokerError> {
         let size = |bytes: u32| usize::try_from(bytes).unwrap_or(usize::MAX).max(1);
         let (bytes_min, bytes_max) = (size(request.min_bytes), size(request.max_bytes));
         let wait = Duration::from_millis(u64::from(request.max_wait_ms));
-        let FetchRequest { log, offset, any_replica, .. } = *request;
+        let FetchRequest { log, offset, any_replica, isolation, .. } = *request;
         let one = LogFetch { log, offset, bytes_max, any_replica, isolation };
         let limits = FetchLimits { bytes_min, bytes_max, wait };
         let mut fetched = self.fetch_many(&[one], limits, budget).await;
@@ -252,7 +251,7 @@ impl Records<'_> {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
         let (batches, gap_to) = (Vec::new(), Offset::ZERO);
-        let visible = if seeded!(ReadStableOffset) { Isolation::Uncommitted } else { isolation }.visible();
+        let visible = visible_to(if seeded!(ReadStableOffset) { Isolation::Uncommitted } else { isolation });
         Ok(Part {
             log,
             group,

@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::ReadError;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::OffsetSpec;
+use tidelog_messages::protocol::{Isolation, OffsetSpec};
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, TimestampMs};
 
 use super::Records;
-use super::committed::Isolation;
+use super::committed::visible_to;
 use crate::error::BrokerError;
 use crate::place::{self, log_barrier, read_barrier};
 
@@ -74,7 +74,7 @@ impl Records<'_> {
         Ok(match query {
             OffsetQuery::Earliest => Some((self.start_of(&reader)?, None)),
             OffsetQuery::EarliestLocal => Some((reader.start(), None)),
-            OffsetQuery::Latest => Some((reader.seeing(isolation.visible()).end(), None)),
+            OffsetQuery::Latest => Some((reader.seeing(visible_to(isolation)).end(), None)),
             OffsetQuery::Time(time) => with_time(self.record_at_time(log, true, time).await?),
             OffsetQuery::NewestRecord => with_time(self.newest_record(log).await?),
         })

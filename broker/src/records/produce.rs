@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{Answer, IdempotencyKey, Request, Traffic};
+use tidelog_messages::protocol::{Answer, CopyPurpose, IdempotencyKey, Request, Traffic};
 use tidelog_node::runtime::{Admission, NodeHandle, Proposals};
 use tidelog_state::command::Command;
 use tidelog_state::outcome::{Outcome, Refusal};
@@ -87,7 +87,7 @@ impl Records<'_> {
         })
     }
 
-    /// Verifies and proposes the batch of a native `Produce`, `Import` or `Copy`. Complete each call before the next one.
+    /// Verifies and proposes the batch of a native `Produce` or `Copy`. Complete each call before the next one.
     /// The returned future is that of [`Records::produce`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no batch")]
     pub async fn append(self, request: &Request, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
@@ -99,11 +99,11 @@ impl Records<'_> {
                 let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
                 self.produce(log, self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped))
             }
-            Request::Import { log, base, chain, after } | Request::Copy { log, base, chain, after } => {
+            Request::Copy { log, base, chain, after, purpose } => {
                 let has_gaps = after.is_some();
-                let source = match request {
-                    Request::Copy { .. } => BatchSource::Restore { has_gaps },
-                    _ => BatchSource::Import { has_gaps },
+                let source = match purpose {
+                    CopyPurpose::Restore => BatchSource::Restore { has_gaps },
+                    CopyPurpose::Import => BatchSource::Import { has_gaps },
                 };
                 let batch = Box::pin(self.check_stored_copy(log, batch, source)).await;
                 self.acknowledge(self.submit(&mut Progress::single(), [(log, batch)], |to, log, batch| {
@@ -256,7 +256,8 @@ impl Records<'_> {
     /// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
     ///
     /// Without an owner, the batch could make that of another principal count as a duplicate. So it is refused until the group
-    /// knows owners, unless a node of release 0.1 prevents that. An administrator need not wait: it may write any bytes anyway.
+    /// knows owners, unless a node with apply version 1 prevents that. An administrator need not wait: it may write any
+    /// bytes anyway.
     fn has_owner(self, handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
         if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
             return Ok(false);

@@ -4,7 +4,7 @@
 //! 2. A batch that was certainly not appended is sent again, to the leader that its error names.
 //!
 //! These messages have turns of their own for each node. So they do not delay the console, and a slow node does not delay
-//! the appends to the others. While a node may have release 0.1, each batch is a `Produce` instead.
+//! the appends to the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,11 +52,6 @@ impl Turns {
 }
 
 impl Records<'_> {
-    /// Whether all nodes know [`Request::Append`] and idempotency keys. Both came with the release of transactions.
-    pub(super) fn all_nodes_relay(self) -> bool {
-        self.transactions().are_supported()
-    }
-
     /// Returns a result for each part, in any order. Repeats a part for 3 s while no node can take it.
     pub(super) async fn relay(
         self,
@@ -118,23 +113,11 @@ impl Records<'_> {
         let (turns, deadline) = (self.shared.relaying.to(node), self.context.effects().after(RETRIES_MAX));
         let turn = self.context.turn(&turns, deadline).await;
         let _turn = turn.ok_or_else(|| not_ready!("the connection to node {node}").reply())?;
-        let other = || BrokerError::NoAnswer { node, what: "Append" }.reply();
-        if key.is_none() && !self.all_nodes_relay() {
-            let mut results = Vec::with_capacity(parts.len());
-            for (partition, batch) in parts {
-                let request = Request::Produce { log: LogId { generation, partition: *partition } };
-                results.push(self.forwarder().send(node, request, batch.clone()).await.and_then(|answer| {
-                    let Answer::Produced { base_offset, duplicate, .. } = answer else { return Err(other()) };
-                    Ok(AppendedPart::Stored { base_offset, duplicate })
-                }));
-            }
-            return Ok(results);
-        }
         let batches = parts.iter().map(|(partition, batch)| (*partition, batch.to_vec())).collect();
         let request = Request::Append(AppendRequest { generation, key, batches });
         match self.forwarder().send(node, request, Bytes::new()).await? {
             Answer::Appended(results) if results.len() == parts.len() => Ok(results),
-            _ => Err(other()),
+            _ => Err(BrokerError::NoAnswer { node, what: "Append" }.reply()),
         }
     }
 

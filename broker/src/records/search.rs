@@ -128,11 +128,6 @@ impl Records<'_> {
         Ok(catalogue.channel_of(log.generation).map_or(0, |channel| channel.groups.len()))
     }
 
-    /// Whether followers answer too. They do during an upgrade, because a leader of release 0.1 cannot.
-    fn searches_any_replica(self) -> bool {
-        self.context.handle().is_some_and(|handle| !handle.catalogue().has_transactions())
-    }
-
     /// Lets `node` scan, or its successor as the leader. Fails with a message.
     async fn scan_on(self, node: NodeId, scan: Scan) -> Result<Scanned, String> {
         let (log, request) = (scan.log, Request::Search(SearchRequest::Scan(Box::new(scan))));

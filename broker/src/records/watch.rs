@@ -13,13 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::Subscription;
+use tidelog_messages::protocol::Isolation;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Term};
 use tokio::sync::Notify;
 
 use super::Records;
-use super::committed::Isolation;
+use super::committed::visible_to;
 use crate::context::Context;
 use crate::effects::Deadline;
 use crate::mutex::Mutex;
@@ -78,7 +79,7 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
             ready.keys.lock().insert(woken);
             ready.added.notify_one();
         };
-        self.idle.insert(key, reader.seeing(isolation.visible()).on_advance(end, Box::new(wake)));
+        self.idle.insert(key, reader.seeing(visible_to(isolation)).on_advance(end, Box::new(wake)));
         true
     }
 

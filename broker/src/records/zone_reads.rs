@@ -20,12 +20,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_consensus::core::{GroupStatus, Role, SnapshotPhase};
 use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::Isolation;
 use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
 
 use super::Records;
-use super::committed::Isolation;
 
 use crate::effects::Deadline;
 use crate::place::{self, read_barrier};

@@ -151,14 +151,12 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     }];
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
     let fetched = records.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
-    let committed = records.fetch(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await;
+    let committed = records
+        .fetch(&FetchRequest { isolation: Isolation::Committed, ..fetch(log, 0) }, &mut Counted::default())
+        .await;
     let earliest = records.offset_at(log, OffsetSpec::Earliest, true).await;
     vec![
-        denied(
-            "fetch",
-            READ,
-            &records.fetch(&fetch(log, 0), Isolation::Uncommitted, &mut Counted::default()).await,
-        ),
+        denied("fetch", READ, &records.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch", READ, &committed),
         denied("fetch_many", READ, &fetched),
         denied(
@@ -180,7 +178,6 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("divergence", SEE, &records.divergence(log, Offset(0), LeaderEpoch(1)).await),
         denied("epoch_end", SEE, &records.epoch_end(log, LeaderEpoch(1)).await),
         denied("verify", READ, &records.verify(log, Offset(0)).await),
-        denied("browse", READ, &records.browse(browse_request(log), Isolation::Uncommitted).await),
         denied("answer_search", READ, &records.answer_search(search::first_step(log)).await),
         denied("cursors", SEE, &channels.cursors(log, None).await),
         denied("settings", (Operation::DescribeConfigs, CHANNEL), &channels.settings("orders")),
@@ -234,11 +231,6 @@ async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         ),
         denied("answer", SEE_GROUP, &broker.consumer_groups().answer(describe).await),
     ]
-}
-
-fn browse_request(log: LogId) -> tidelog_messages::protocol::BrowseRequest {
-    let from = tidelog_messages::protocol::BrowseFrom::Newest;
-    tidelog_messages::protocol::BrowseRequest { log, from, count: 1, search: None }
 }
 
 fn backup_step() -> BackupStep {

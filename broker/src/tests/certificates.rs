@@ -41,8 +41,13 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
     let log = LogId { generation: Generation(1), partition: Partition(0) };
     assert_eq!(stolen.records().chain_at(log, Offset(0)).await, Err(revoked.clone()));
     let (principal, request) = (stolen.principal.clone(), Request::Cluster);
-    let forwarded =
-        Forwarded { principal, certificate: Some(id), request, payload: Vec::new(), attributes: None };
+    let forwarded = Forwarded {
+        principal,
+        certificate: Some(id),
+        request,
+        payload: Vec::new(),
+        attributes: tidelog_messages::access::Attributes::default(),
+    };
     let service = requests::service(Arc::downgrade(&own.features));
     let answer = service(forwarded.encode().unwrap()).await;
     assert_eq!(Forwarded::decode_answer(&answer).unwrap(), Err(revoked.reply()));

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidelog_messages::protocol::{AccessRequest, Answer, ArchivedAccess, BrowseFrom, BrowseRequest, Request};
+use tidelog_messages::protocol::{
+    AccessRequest, Answer, ArchivedAccess, RecordFilter, Request, Scan, SearchRequest,
+};
 use tidelog_messages::quotas::{Entity, Rates};
 use tidelog_tls::scram::user_keys;
 use tidelog_wire::certificates::Revocation;
@@ -36,8 +38,10 @@ async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
         ("message.timestamp.before.max.ms", "1000"),
     ] {
         let (log, chain) = log_with(&own, setting, value).await;
-        let import = |after| Request::Import { log, base: Offset(0), chain, after };
-        let restore = Request::Copy { log, base: Offset(0), chain, after: None };
+        let import =
+            |after| Request::Copy { log, base: Offset(0), chain, after, purpose: CopyPurpose::Import };
+        let restore =
+            Request::Copy { log, base: Offset(0), chain, after: None, purpose: CopyPurpose::Restore };
         let expected = shop.records().produce(log, batch.clone()).await.unwrap_err();
         for (client, request) in [
             (&shop, import(None)),
@@ -57,7 +61,7 @@ async fn a_writer_imports_no_append_times_of_its_own() {
     let (_node, own) = TestNode::start_with_broker().await;
     let shop = writer(&own).await;
     let (log, chain) = log_with(&own, "message.timestamp.type", "LogAppendTime").await;
-    let request = Request::Import { log, base: Offset(0), chain, after: None };
+    let request = Request::Copy { log, base: Offset(0), chain, after: None, purpose: CopyPurpose::Import };
     let denied = shop.records().append(&request, batch_of(&["x"])).await.await;
     assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
     change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
@@ -75,11 +79,20 @@ async fn only_an_administrator_names_the_chain_behind_a_batch() {
     let (base, after) = (Offset(0), Some(Chain(1)));
     let forged = shop
         .records()
-        .append(&Request::Import { log, base, chain, after }, batch_of(&["forged"]))
+        .append(
+            &Request::Copy { log, base, chain, after, purpose: CopyPurpose::Import },
+            batch_of(&["forged"]),
+        )
         .await
         .await;
-    let restored =
-        own.records().append(&Request::Copy { log, base, chain, after }, batch_of(&["paid"])).await.await;
+    let restored = own
+        .records()
+        .append(
+            &Request::Copy { log, base, chain, after, purpose: CopyPurpose::Restore },
+            batch_of(&["paid"]),
+        )
+        .await
+        .await;
     assert!(!restored.unwrap().duplicate);
     assert!(matches!(forged, Err(BrokerError::Denied { .. })), "{forged:?}");
 }
@@ -89,7 +102,7 @@ async fn a_routed_copy_has_the_permissions_of_its_caller() {
     let (_node, own) = TestNode::start_with_broker().await;
     let shop = writer(&own).await;
     let (log, chain) = log_with(&own, "retention.ms", "-1").await;
-    let copy = |after| Request::Copy { log, base: Offset(0), chain, after };
+    let copy = |after| Request::Copy { log, base: Offset(0), chain, after, purpose: CopyPurpose::Restore };
     let denied = shop.call(copy(Some(Chain(1))), batch_of(&["forged"])).await.unwrap_err();
     assert!(denied.message.starts_with("E2270 "), "{denied}");
     own.call(copy(None), batch_of(&["paid"])).await.unwrap();
@@ -100,11 +113,20 @@ async fn a_routed_copy_has_the_permissions_of_its_caller() {
 async fn the_records_of_the_admin_api_wait_for_the_quota() {
     let (_node, own) = TestNode::start_with_broker().await;
     let log = channel(&own, "orders").await;
-    let browse =
-        Request::BrowseCommitted(BrowseRequest { log, from: BrowseFrom::Newest, count: 1, search: None });
+    let scan = Scan {
+        log,
+        offsets: Offset(0)..Offset(1),
+        filter: RecordFilter::default(),
+        backward: false,
+        skips_damage: false,
+        is_first: false,
+        count: 1,
+        bytes_max: u32::MAX,
+        record_bytes_max: u32::MAX,
+    };
     for (user, request, payload) in [
         ("writer", Request::Produce { log }, batch_of(&[&"x".repeat(2000)])),
-        ("browser", browse, Bytes::new()),
+        ("browser", Request::Search(SearchRequest::Scan(Box::new(scan))), Bytes::new()),
         ("searcher", Request::Search(search::first_step(log)), Bytes::new()),
     ] {
         change_access(&own, AccessRequest::Allow(acl(&format!("user:{user}"), "read,write", "channel:*")))

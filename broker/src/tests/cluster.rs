@@ -34,7 +34,15 @@ fn broker(cluster: &Cluster, number: usize) -> Arc<Broker> {
 
 fn fetch(log: LogId, offset: u64, any_replica: bool) -> FetchRequest {
     let offset = Offset(offset);
-    FetchRequest { log, offset, max_bytes: 1 << 20, min_bytes: 1, max_wait_ms: 0, any_replica }
+    FetchRequest {
+        log,
+        offset,
+        max_bytes: 1 << 20,
+        min_bytes: 1,
+        max_wait_ms: 0,
+        any_replica,
+        isolation: Isolation::Uncommitted,
+    }
 }
 
 /// A batch with one record. A leader appends it once, however often it is sent.
@@ -92,7 +100,7 @@ async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
     .await;
     refused(&cluster, log, "produce", async |broker| broker.records().produce(log, first()).await).await;
     refused(&cluster, log, "fetch", async |broker| {
-        broker.records().fetch(&fetch(log, 0, false), Isolation::Uncommitted, &mut Counted::default()).await
+        broker.records().fetch(&fetch(log, 0, false), &mut Counted::default()).await
     })
     .await;
     refused(&cluster, log, "offset", async |broker| {
@@ -155,25 +163,14 @@ async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
     }
     until(&cluster, "the answers of a follower", async || {
         let (_, follower) = leader_and_follower(&cluster, log).await;
-        let found = follower
-            .records()
-            .fetch(&fetch(log, 0, true), Isolation::Uncommitted, &mut Counted::default())
-            .await
-            .unwrap();
+        let found = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!(follower.records().offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
         // A leader refuses this offset.
-        let ahead = follower
-            .records()
-            .fetch(&fetch(log, 9, true), Isolation::Uncommitted, &mut Counted::default())
-            .await
-            .ok()?;
+        let ahead = follower.records().fetch(&fetch(log, 9, true), &mut Counted::default()).await.ok()?;
         assert_eq!((ahead.batches.len(), ahead.next_offset, ahead.high_watermark), (0, Offset(9), Offset(1)));
         follower.begin_stop();
-        let stopping = follower
-            .records()
-            .fetch(&fetch(log, 0, true), Isolation::Uncommitted, &mut Counted::default())
-            .await;
+        let stopping = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await;
         assert_eq!(stopping, Err(ProposeError::Stopping.into()));
         Some(())
     })

@@ -193,8 +193,7 @@ async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
     set(&broker, "max.message.bytes", "100").await.unwrap();
     for refusals in [0, 1] {
         let mut budget = Counted { refusals, ..Counted::default() };
-        let found =
-            broker.records().fetch(&fetch(log, 0), Isolation::Uncommitted, &mut budget).await.unwrap();
+        let found = broker.records().fetch(&fetch(log, 0), &mut budget).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!((budget.most, budget.bytes), (large.len(), large.len()));
     }

@@ -21,6 +21,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
-        ask!(self, Target::Any, Request::Backup(step), Answer::Backup(progress) => progress)
+        ask!(self, Target::Any, Request::Backup { step, keep_ms: None }, Answer::Backup(progress) => progress)
     }
 }

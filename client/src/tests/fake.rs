@@ -70,8 +70,8 @@ pub(crate) struct State {
     pub(crate) pieces: Option<(usize, Duration)>,
     /// The channel has a second partition without a leader.
     pub(crate) orphan: bool,
-    /// The nodes cannot decode the requests that came with transactions.
-    pub(crate) first_release: bool,
+    /// The nodes speak only version 1 of the protocol.
+    pub(crate) is_outdated: bool,
     /// Most requests in progress per connection, or 0 for 256. At the limit the node stops reading.
     pub(crate) requests_max: u32,
     pub(crate) producers: BTreeMap<ProducerId, VecDeque<(i32, i32, u64)>>,
@@ -181,14 +181,19 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
         while let Some(frame) = Frame::take(&mut received, FrameLimits::REQUESTS).unwrap() {
             if std::mem::take(&mut greet) {
                 let version = Hello::decode(&frame).unwrap().choose_version().unwrap();
+                let greeting = if shared.node.state.lock().unwrap().is_outdated {
+                    HelloAnswer::Refused(HelloRefusal { version_lowest: 1, version_highest: 1 })
+                } else {
+                    HelloAnswer::Welcome(shared.node.welcome(version))
+                };
                 let mut out = BytesMut::new();
-                HelloAnswer::Welcome(shared.node.welcome(version)).encode(&mut out).unwrap();
+                greeting.encode(&mut out).unwrap();
                 send.lock().await.write_all(&out).await.unwrap();
                 continue;
             }
             let slot = shared.slots.clone().acquire_owned().await.unwrap();
             let request = RequestFrame::decode(frame).unwrap();
-            let is_fetch = matches!(request.request, Request::Fetch(_) | Request::FetchCommitted(_));
+            let is_fetch = matches!(request.request, Request::Fetch(_));
             let answering = answer(shared.clone(), send.clone(), request, slot);
             if is_fetch {
                 tokio::spawn(answering);
@@ -207,11 +212,6 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
     }
 }
 
-fn undecodable() -> ErrorReply {
-    let error = ProtocolError::Header { what: "a request", correlation: None, reason: String::new() };
-    ErrorReply { code: ErrorCode::InvalidRequest, message: error.to_string(), retry: Retry::Never }
-}
-
 /// Returns `false` when the stream has ended.
 async fn answer(
     shared: Shared,
@@ -219,7 +219,7 @@ async fn answer(
     request: RequestFrame,
     _slot: OwnedSemaphorePermit,
 ) -> bool {
-    if let Request::Fetch(fetch) | Request::FetchCommitted(fetch) = &request.request {
+    if let Request::Fetch(fetch) = &request.request {
         let enough = async {
             let mut grown = shared.node.grown.subscribe();
             grown.wait_for(|end| *end > fetch.offset.get()).await.unwrap();
@@ -230,14 +230,11 @@ async fn answer(
         let state = shared.node.state.lock().unwrap();
         (state.withheld.subscribe(), state.pieces)
     };
-    let is_fetch = matches!(request.request, Request::Fetch(_) | Request::FetchCommitted(_));
+    let is_fetch = matches!(request.request, Request::Fetch(_));
     if is_fetch || matches!(request.request, Request::Produce { .. }) {
         withheld.wait_for(|withheld| !*withheld).await.unwrap();
     }
-    let is_unknown =
-        shared.node.state.lock().unwrap().first_release && request.request.without_transactions().is_some();
-    let answers = if is_unknown { plain(Err(undecodable())) } else { shared.node.answer(&request) };
-    let Some(answers) = answers else {
+    let Some(answers) = shared.node.answer(&request) else {
         shared.connection.close(9_u32.into(), b"fault");
         return false;
     };
@@ -300,7 +297,6 @@ impl Node {
     }
 
     /// Returns `None` to close the connection instead.
-    #[expect(clippy::too_many_lines, reason = "it lists every request")]
     fn answer(&self, frame: &RequestFrame) -> Option<Answers> {
         match &frame.request {
             Request::Metadata { .. } => plain(Ok(Answer::Metadata(self.metadata()))),
@@ -326,7 +322,7 @@ impl Node {
                 plain(Ok(Answer::Producer { id: ProducerId(state.next_producer), epoch: 0 }))
             }
             Request::Produce { .. } => self.produce(frame.payload.clone()),
-            Request::Fetch(fetch) | Request::FetchCommitted(fetch) => self.fetch(fetch),
+            Request::Fetch(fetch) => self.fetch(fetch),
             Request::OffsetAt { at, any_replica, .. } => {
                 let state = self.state.lock().unwrap();
                 if let Some(refused) = self.not_leader(&state).filter(|_| !*any_replica) {
@@ -344,11 +340,9 @@ impl Node {
             | Request::ChainAt { .. }
             | Request::TransferLeader { .. }
             | Request::Copy { .. }
-            | Request::Import { .. }
             | Request::Append(_)
             | Request::Archive
-            | Request::Backup(_)
-            | Request::ExpiringBackup { .. }
+            | Request::Backup { .. }
             | Request::CopyKeys(_)
             | Request::Barrier { .. }
             | Request::Queues(_)
@@ -372,8 +366,6 @@ impl Node {
             | Request::Search(_)
             | Request::Mirror(_)
             | Request::Keys(_)
-            | Request::Browse(_)
-            | Request::BrowseCommitted(_)
             | Request::Transactions(_)
             | Request::Echo { .. } => plain(Err(refusal(ErrorCode::Unsupported, Retry::Never))),
         }
@@ -482,6 +474,7 @@ impl Node {
         }
         let fetched = Answer::Fetched {
             high_watermark: Offset(state.end),
+            last_stable_offset: Offset(state.end),
             log_start: Offset(0),
             next_offset,
             compacted_to: Offset(0),

@@ -36,8 +36,8 @@ use super::network::{ANSWER_BYTES_MAX, Asker};
 use super::shared::Shared;
 use crate::metrics::TransportMetrics;
 
-/// Largest request in bytes. A dead letter may be as large as any batch. All other requests keep the limit of
-/// release 0.1, which is 4 MiB.
+/// Largest request in bytes. A dead letter may be as large as any batch. All other requests stay within
+/// 4 MiB.
 pub const BULK_REQUEST_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 /// Bytes that are read from a source and sent at a time.
 const STEP: usize = 128 * KIB;

@@ -32,12 +32,14 @@ pub enum TransportError {
          addresses of both nodes"
     )]
     WrongNode { address: SocketAddr, expected: NodeId, claimed: NodeId },
-    /// The nodes have no common version of the peer protocol. Each supports a first to a last one.
+    /// The nodes have no common version of the peer protocol. Each supports a first to a last one. The peer logs this
+    /// text too, so it names both nodes.
     #[error(
-        "E1304 node {node} supports versions {theirs:?} of the peer protocol, this node {ours:?}: upgrade \
-         the older node first"
+        "E1304 node {node} supports versions {} to {} of the peer protocol, node {own} supports {} to {}: upgrade \
+         node {}, and every other node of its release",
+        theirs.0, theirs.1, ours.0, ours.1, if theirs < ours { node } else { own }
     )]
-    Version { node: NodeId, ours: (u16, u16), theirs: (u16, u16) },
+    Version { node: NodeId, own: NodeId, ours: (u16, u16), theirs: (u16, u16) },
     /// The peer runs on an older copy of its disk, or is an old process.
     #[error(
         "E1305 node {node} has boot epoch {found}, but {seen} was seen before: it runs on an old copy of \

@@ -124,13 +124,18 @@ async fn exchange(
         let (address, claimed) = (connection.remote_address(), theirs.hello.node);
         return Err(TransportError::WrongNode { address, expected: node, claimed });
     }
-    agree_on_version(&theirs)?;
+    agree_on_version(shared, &theirs)?;
     Ok(theirs)
 }
 
-fn agree_on_version(frame: &HelloFrame) -> Result<u16, TransportError> {
+fn agree_on_version(shared: &Shared, frame: &HelloFrame) -> Result<u16, TransportError> {
     let (node, theirs) = (frame.hello.node, frame.versions);
-    common_version(VERSIONS, theirs).ok_or(TransportError::Version { node, ours: VERSIONS, theirs })
+    common_version(VERSIONS, theirs).ok_or(TransportError::Version {
+        node,
+        own: shared.hello.node,
+        ours: VERSIONS,
+        theirs,
+    })
 }
 
 fn check_cluster(
@@ -216,6 +221,6 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
         let (address, expected) = (connection.remote_address(), node);
         return Err(TransportError::OurOwnNode { address, node: expected });
     }
-    let version = agree_on_version(&theirs)?;
+    let version = agree_on_version(shared, &theirs)?;
     Ok(Greeted { connection: connection.clone(), facts: LinkFacts::of(&theirs, node), version, send })
 }

@@ -4,8 +4,9 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Incarnation, RaftIndex};
 
-/// First and last version of the peer protocol that this build supports.
-pub const VERSIONS: (u16, u16) = (1, 1);
+/// First and last version of the peer protocol that this build supports. Releases 0.1 and 0.2 support only
+/// version 1.
+pub const VERSIONS: (u16, u16) = (2, 2);
 
 pub(super) const HELLO_LEN: usize = 96;
 const MAGIC: [u8; 8] = *b"tidelgPR";

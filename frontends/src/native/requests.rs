@@ -15,7 +15,7 @@ use tidelog_wire::ids::NodeId;
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;
-use tidelog_broker::{Broker, BrokerError, Fetched, Isolation};
+use tidelog_broker::{Broker, BrokerError, Fetched};
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -61,17 +61,14 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         let what = "this connection, which is older than the node's membership,".to_owned();
         return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
     }
-    if matches!(request, Request::Produce { .. } | Request::Import { .. } | Request::Copy { .. }) {
+    if matches!(request, Request::Produce { .. } | Request::Copy { .. }) {
         let acknowledged = broker.records().append(&request, payload).await;
         return Box::pin(async move { (acknowledged.await.map(Answer::from).into(), None) });
     }
     let peer = Arc::clone(peer);
     Box::pin(async move {
         if let Request::Fetch(request) = &request {
-            return fetch(&peer, request, Isolation::Uncommitted).await;
-        }
-        if let Request::FetchCommitted(request) = &request {
-            return fetch(&peer, request, Isolation::Committed).await;
+            return fetch(&peer, request).await;
         }
         if let Request::Queues(QueueRequest::Take(request)) = request {
             let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
@@ -100,26 +97,12 @@ async fn echo(broker: &Broker, through: Option<NodeId>, payload: Bytes) -> Reply
     }
 }
 
-async fn fetch(
-    peer: &Arc<Peer>,
-    request: &FetchRequest,
-    isolation: Isolation,
-) -> (Reply, Option<ResponseBudget>) {
+async fn fetch(peer: &Arc<Peer>, request: &FetchRequest) -> (Reply, Option<ResponseBudget>) {
     let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
-    match super::throttling::fetch(peer, request, isolation, &mut budget).await {
+    match super::throttling::fetch(peer, request, &mut budget).await {
         Ok(Fetched { last_stable_offset, high_watermark, log_start, next_offset, compacted_to, batches }) => {
-            let answer = match isolation {
-                Isolation::Uncommitted => {
-                    Answer::Fetched { high_watermark, log_start, next_offset, compacted_to }
-                }
-                Isolation::Committed => Answer::FetchedCommitted {
-                    last_stable_offset,
-                    high_watermark,
-                    log_start,
-                    next_offset,
-                    compacted_to,
-                },
-            };
+            let answer =
+                Answer::Fetched { high_watermark, last_stable_offset, log_start, next_offset, compacted_to };
             (Reply { answer: Ok(answer), payload: batches }, Some(budget))
         }
         Err(error) => (Reply::error(error.reply()), None),

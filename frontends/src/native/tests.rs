@@ -14,6 +14,7 @@ use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelOptions, ErrorCode, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer,
     NewChannel, OffsetSpec, Request, Retry, encode_request,
 };
+use tidelog_testkit::eventually_async;
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
 
@@ -186,6 +187,7 @@ fn fetch(log: LogId, max_wait_ms: u32) -> Request {
         min_bytes: 1,
         max_wait_ms,
         any_replica: false,
+        isolation: tidelog_broker::Isolation::Uncommitted,
     })
 }
 
@@ -338,17 +340,22 @@ async fn bytes_that_are_no_greeting_close_the_connection_with_the_reason() {
 #[tokio::test]
 async fn a_client_of_another_version_is_told_which_are_spoken() {
     let served = serve().await;
-    let client = Client::connect(&served).await;
-    let mut hello = BytesMut::new();
-    let newer = Hello { version_lowest: 40, version_highest: 41, client: "newer".to_owned() };
-    newer.encode(&mut hello).unwrap();
-    let (send, receive) = client.send_raw(&hello).await;
-    let mut pipeline = Pipeline { send, receive, received: BytesMut::new() };
-    let answer = HelloAnswer::decode(&pipeline.frame().await.unwrap()).unwrap();
-    let HelloAnswer::Refused(refusal) = answer else { panic!("{answer:?}") };
-    assert_eq!((refusal.version_lowest, refusal.version_highest), (1, 1));
-    drop(pipeline);
-    assert!(client.closed().await.1.contains("versions 40 to 41"));
+    for (version_lowest, version_highest, advice) in [
+        (1, 1, "versions 1 to 1, the node 2 to 2: upgrade the client"),
+        (40, 41, "versions 40 to 41, the node 2 to 2: upgrade the nodes"),
+    ] {
+        let client = Client::connect(&served).await;
+        let mut hello = BytesMut::new();
+        Hello { version_lowest, version_highest, client: "other".to_owned() }.encode(&mut hello).unwrap();
+        let (send, receive) = client.send_raw(&hello).await;
+        let mut pipeline = Pipeline { send, receive, received: BytesMut::new() };
+        let answer = HelloAnswer::decode(&pipeline.frame().await.unwrap()).unwrap();
+        let HelloAnswer::Refused(refusal) = answer else { panic!("{answer:?}") };
+        assert_eq!((refusal.version_lowest, refusal.version_highest), (2, 2));
+        drop(pipeline);
+        let (_, reason) = client.closed().await;
+        assert!(reason.starts_with("E1528") && reason.contains(advice), "{reason}");
+    }
 }
 
 #[tokio::test]
@@ -446,9 +453,7 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
     let counts = served.broker.counts();
     assert_eq!(counts.connections_opened.get(), 1);
     // A client learns of the refusal before the node has counted it.
-    while counts.connections_refused.get() < 3 {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("three refusals", async || counts.connections_refused.get() >= 3).await;
 }
 
 #[tokio::test]

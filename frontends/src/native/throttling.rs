@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use tidelog_broker::{Admitted, Broker, BrokerError, Fetched, Isolation};
+use tidelog_broker::{Admitted, Broker, BrokerError, Fetched};
 use tidelog_messages::protocol::{Answer, ErrorReply, FetchRequest, OffsetSpec, Request, TakeRequest, Taken};
 use tokio::time::{Instant, timeout};
 
@@ -48,21 +48,19 @@ pub(super) async fn answer(broker: &Broker, request: Request) -> Result<Answer, 
 pub(super) async fn fetch(
     peer: &Peer,
     request: &FetchRequest,
-    isolation: Isolation,
     budget: &mut ResponseBudget,
 ) -> Result<Fetched, BrokerError> {
     if peer.meter.has_quotas() {
         // On the heap, so that fetches without a quota stay small.
-        Box::pin(metered(peer, request, isolation, budget)).await
+        Box::pin(metered(peer, request, budget)).await
     } else {
-        peer.broker.records().fetch(request, isolation, budget).await
+        peer.broker.records().fetch(request, budget).await
     }
 }
 
 async fn metered(
     Peer { broker, meter, .. }: &Peer,
     request: &FetchRequest,
-    isolation: Isolation,
     budget: &mut ResponseBudget,
 ) -> Result<Fetched, BrokerError> {
     let (arrived, log) = (Instant::now(), Some(request.log));
@@ -77,7 +75,7 @@ async fn metered(
         request.max_bytes =
             request.max_bytes.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
     }
-    let fetched = broker.records().fetch(&request, isolation, budget).await;
+    let fetched = broker.records().fetch(&request, budget).await;
     if let Some(admitted) = &mut admitted {
         let bytes = fetched.iter().flat_map(|fetched| &fetched.batches).map(Bytes::len).sum();
         meter.settle_fetch(admitted, log, bytes);

@@ -1,22 +1,19 @@
 //! Rules: their effect, their range of addresses, and the clients for which they hold.
 //!
-//! An allowance for all addresses has the bytes that release 0.1 knows. Every other rule begins with a kind of principal
-//! that this release refuses. So an old node or client never takes a denial for an allowance.
+//! In a file, an allowance for all addresses has the bytes of release 0.1. Every other rule begins with a kind of principal
+//! that release 0.1 refuses. So that release never takes a stored denial for an allowance.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use bincode::de::Decoder;
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use ipnet::IpNet;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::{InvalidAccess, Operation, Operations, Principal, Resource, covers};
+use super::{InvalidAccess, Operation, OperationBits, Operations, Principal, Resource, covers};
 
 /// Most roles of one client.
 pub const ROLES_MAX: usize = 256;
@@ -116,7 +113,7 @@ impl fmt::Display for AddressRange {
 }
 
 /// A rule: allows or denies a principal operations on a resource.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Acl {
     /// Who.
     pub principal: Principal,
@@ -210,16 +207,10 @@ impl RuleKey {
         if name.ends_with('*') { roles.iter().find(|role| covers(name, role)) } else { roles.get(name) }
     }
 
-    /// Whether it names a role or a range.
-    #[must_use]
-    pub const fn needs_attributes(&self) -> bool {
-        self.from.is_some() || matches!(self.principal, Principal::Role(_))
-    }
-
     /// Whether it is an allowance without a role or a range, as all rules of release 0.1 are.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        self.effect == Effect::Allow && !self.needs_attributes()
+        self.effect == Effect::Allow && self.from.is_none() && !matches!(self.principal, Principal::Role(_))
     }
 }
 
@@ -255,57 +246,15 @@ impl Field for RuleKey {
 
 impl Field for Acl {
     fn write(&self, out: &mut FieldWriter) {
-        out.put(&self.key()).put(&self.operations);
+        out.put(&self.key()).put(&OperationBits(self.operations.clone()));
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         let key: RuleKey = from.get(field)?;
-        Ok(key.with(from.get("operations")?))
+        let OperationBits(operations) = from.get("operations")?;
+        Ok(key.with(operations))
     }
 }
-
-/// The beginning of a rule in the native protocol. It has the variants of [`Principal`], and one more.
-#[derive(Encode, Decode)]
-enum Head {
-    Anonymous,
-    Client(String),
-    User(String),
-    Role(String),
-    Qualified(Effect, Option<AddressRange>, Principal),
-}
-
-impl Encode for Acl {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        if (self.effect, self.from) == (Effect::Allow, None) {
-            self.principal.encode(encoder)?;
-        } else {
-            Head::Qualified(self.effect, self.from, self.principal.clone()).encode(encoder)?;
-        }
-        self.resource.encode(encoder)?;
-        self.operations.encode(encoder)
-    }
-}
-
-impl<Context> Decode<Context> for Acl {
-    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (effect, from, principal) = match Head::decode(decoder)? {
-            Head::Anonymous => (Effect::Allow, None, Principal::Anonymous),
-            Head::Client(name) => (Effect::Allow, None, Principal::Client(name)),
-            Head::User(name) => (Effect::Allow, None, Principal::User(name)),
-            Head::Role(name) => (Effect::Allow, None, Principal::Role(name)),
-            Head::Qualified(effect, from, principal) => (effect, from, principal),
-        };
-        Ok(Self {
-            principal,
-            resource: Decode::decode(decoder)?,
-            operations: Decode::decode(decoder)?,
-            effect,
-            from,
-        })
-    }
-}
-
-bincode::impl_borrow_decode!(Acl);
 
 #[cfg(test)]
 mod tests {
@@ -351,27 +300,19 @@ mod tests {
         }
     }
 
-    /// Release 0.1 reads the first bytes 1 to 3 in a file, and 0 to 2 in the protocol.
+    /// Release 0.1 reads the first bytes 1 to 3 in a file.
     #[test]
     fn only_a_plain_rule_has_bytes_that_release_0_1_reads() {
-        let config = bincode::config::standard();
-        let cases: [(Acl, &[u8], &[u8]); 4] = [
-            (rule("user:a", Effect::Allow, ""), &[3], &[2]),
-            (rule("role:a", Effect::Allow, ""), &[4], &[3]),
-            (rule("user:a", Effect::Deny, ""), &[5, 2, 0, 3], &[4, 1, 0, 2]),
-            (
-                rule("user:a", Effect::Allow, "10.0.0.0/8"),
-                &[5, 1, 1, 4, 10, 0, 0, 0, 8, 3],
-                &[4, 0, 1, 0, 10, 0, 0, 0, 8, 2],
-            ),
+        let cases: [(Acl, &[u8]); 4] = [
+            (rule("user:a", Effect::Allow, ""), &[3]),
+            (rule("role:a", Effect::Allow, ""), &[4]),
+            (rule("user:a", Effect::Deny, ""), &[5, 2, 0, 3]),
+            (rule("user:a", Effect::Allow, "10.0.0.0/8"), &[5, 1, 1, 4, 10, 0, 0, 0, 8, 3]),
         ];
-        for (rule, stored, sent) in cases {
-            let (stored, sent) =
-                ([stored, b"\x01\0a\x01\0\0\x01\0"].concat(), [sent, b"\x01a\0\0\x01\0"].concat());
+        for (rule, head) in cases {
+            let stored = [head, b"\x01\0a\x01\0\0\x01\0"].concat();
             assert_eq!(rule.to_bytes(), stored);
             assert_eq!(Acl::from_bytes(&stored).unwrap(), rule);
-            assert_eq!(bincode::encode_to_vec(&rule, config).unwrap(), sent);
-            assert_eq!(bincode::decode_from_slice::<Acl, _>(&sent, config).unwrap().0, rule);
         }
     }
 }

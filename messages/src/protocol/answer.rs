@@ -12,7 +12,6 @@ use tidelog_wire::keys::MasterKeyId;
 use super::appends::AppendedPart;
 use super::backup::{ArchiveInfo, BackupProgress};
 use super::balance::BalanceAnswer;
-use super::browse::Browsed;
 use super::cluster::ClusterInfo;
 use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
 use super::events::EventPage;
@@ -57,12 +56,15 @@ pub enum Answer {
     Fetched {
         /// First uncommitted offset, as far as this node knows.
         high_watermark: Offset,
+        /// First offset of the oldest open transaction, or else the high watermark.
+        last_stable_offset: Offset,
         /// Oldest offset kept.
         log_start: Offset,
         /// Offset of the next fetch: the one after the last returned batch, or the requested offset
         /// if the answer has no batch.
         next_offset: Offset,
-        /// Below this offset, compaction may have removed records, so there may be gaps between the batches.
+        /// Below this offset there may be gaps between the batches: compaction has removed records, or the node has
+        /// replaced aborted batches.
         compacted_to: Offset,
     },
     /// To `OffsetAt`.
@@ -107,7 +109,7 @@ pub enum Answer {
     Archive(ArchiveInfo),
     /// To `Backup`.
     Backup(BackupProgress),
-    /// To `HealthRequest::Verdict` and `HealthRequest::FullVerdict`.
+    /// To `HealthRequest::Verdict`.
     Health(Box<Health>),
     /// To `HealthRequest::Report`.
     Report(Box<NodeReport>),
@@ -115,23 +117,12 @@ pub enum Answer {
     Events(EventPage),
     /// To `Usage`.
     Usage(UsageAnswer),
-    /// To `Browse` and `BrowseCommitted`.
-    Browsed(Browsed),
     /// To `AccessRequest::Revocations`, ascending by id. `current` says whether a majority has confirmed the list.
     Revocations { revoked: Vec<(CertificateId, Revocation)>, current: bool },
     /// To `AccessRequest::Certificates`.
     Certificates(Box<CertificateStatus>),
     /// To `Barrier`. For the step `Note`, it has the last entry in the copy.
     Barrier { noted: Option<(Term, RaftIndex)> },
-    /// To `FetchCommitted`, as `Fetched`. Replaced batches leave gaps, so `compacted_to` covers those too.
-    FetchedCommitted {
-        /// First offset of the oldest open transaction, or else the high watermark.
-        last_stable_offset: Offset,
-        high_watermark: Offset,
-        log_start: Offset,
-        next_offset: Offset,
-        compacted_to: Offset,
-    },
     /// To `Transactions`, unless it aborts one.
     Transactions(TransactionAnswer),
     /// To `AccessRequest::Quotas`, ascending by entity.
@@ -166,13 +157,7 @@ impl Answer {
     /// Whether a payload may come with it.
     #[must_use]
     pub const fn may_have_payload(&self) -> bool {
-        matches!(
-            self,
-            Self::Fetched { .. }
-                | Self::FetchedCommitted { .. }
-                | Self::Echoed { .. }
-                | Self::Queues(QueueAnswer::Taken(_))
-        )
+        matches!(self, Self::Fetched { .. } | Self::Echoed { .. } | Self::Queues(QueueAnswer::Taken(_)))
     }
 }
 

@@ -117,8 +117,8 @@ pub fn encode_answer(
 }
 
 /// A request that one node passes to another for its client. It has no frame, because an RPC between nodes
-/// carries it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// carries it. Its first byte is 0 or 1, which tells it from the messages about transactions in the same RPC.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Forwarded {
     /// The client. `None` if the node asks for itself.
     pub principal: Option<Principal>,
@@ -128,25 +128,17 @@ pub struct Forwarded {
     pub request: Request,
     /// Its payload.
     pub payload: Vec<u8>,
-    /// The client's roles and address. Release 0.1 reads only requests without them.
-    pub attributes: Option<Attributes>,
+    /// The client's roles and address.
+    pub attributes: Attributes,
 }
 
 impl Forwarded {
-    /// The first byte of a request with attributes. Others begin with 0 or 1, and messages about transactions with 2.
-    const WITH_ATTRIBUTES: u8 = 3;
-
     /// Encodes the request.
     ///
     /// # Errors
     /// [`ProtocolError::Header`].
     pub fn encode(&self) -> Result<Bytes, ProtocolError> {
-        let (what, rest) =
-            ("a forwarded request", (&self.principal, &self.certificate, &self.request, &self.payload));
-        match &self.attributes {
-            Some(attributes) => encode_all(what, &(Self::WITH_ATTRIBUTES, attributes, rest)),
-            None => encode_all(what, &rest),
-        }
+        encode_all("a forwarded request", self)
     }
 
     /// Decodes a request.
@@ -154,15 +146,7 @@ impl Forwarded {
     /// # Errors
     /// [`ProtocolError::Header`], [`ProtocolError::Trailing`].
     pub fn decode(bytes: &[u8]) -> Result<Self, ProtocolError> {
-        let what = "a forwarded request";
-        let (attributes, (principal, certificate, request, payload)) =
-            match bytes.strip_prefix(&[Self::WITH_ATTRIBUTES]) {
-                Some(bytes) => {
-                    decode_all(what, None, bytes).map(|(attributes, rest)| (Some(attributes), rest))?
-                }
-                None => (None, decode_all(what, None, bytes)?),
-            };
-        Ok(Self { principal, certificate, request, payload, attributes })
+        decode_all("a forwarded request", None, bytes)
     }
 
     /// Encodes the answer to a forwarded request.

@@ -65,7 +65,8 @@ pub enum ProtocolError {
     /// Client and node have no protocol version in common.
     #[error(
         "E1528 protocol: the client speaks versions {asked_lowest} to {asked_highest}, the node \
-         {spoken_lowest} to {spoken_highest}: use matching releases for client and nodes"
+         {spoken_lowest} to {spoken_highest}: upgrade the {} to the release of the other side",
+        if asked_highest < spoken_lowest { "client" } else { "nodes" }
     )]
     Version { asked_lowest: u16, asked_highest: u16, spoken_lowest: u16, spoken_highest: u16 },
     /// The header is larger than a peer accepts. Nothing was sent.

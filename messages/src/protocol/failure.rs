@@ -23,13 +23,6 @@ impl ErrorReply {
     pub const fn leader(&self) -> Option<NodeId> {
         if let ErrorCode::NotLeader { leader } = &self.code { *leader } else { None }
     }
-
-    /// Whether the node could not decode the request, for example because its release is older.
-    #[must_use]
-    pub fn is_undecodable(&self) -> bool {
-        // Release 0.1 has no `ErrorCode` for it, but the code in a message never changes.
-        self.code == ErrorCode::InvalidRequest && self.message.split(' ').next() == Some("E1524")
-    }
 }
 
 /// Whether and where to retry a request.

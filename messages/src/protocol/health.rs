@@ -19,7 +19,7 @@ use crate::enum_table::enum_table;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
 pub enum HealthRequest {
-    /// As `FullVerdict`, for a client of release 0.1. A finding of a newer kind has the kind `LimitNear`.
+    /// Returns the verdict for the whole cluster.
     Verdict,
     /// Returns what the answering node knows about itself.
     Report,
@@ -27,8 +27,6 @@ pub enum HealthRequest {
     Acknowledge { loss: u64 },
     /// Returns the report of another node, to which the sender has no link.
     ReportOf { node: NodeId },
-    /// Returns the verdict for the whole cluster.
-    FullVerdict,
     /// Confirms that it is about `time`, which ends [`FindingKind::TimeInDoubt`].
     ConfirmTime { time: TimestampMs },
 }
@@ -436,8 +434,12 @@ pub struct NodeReport {
     pub certificates: Vec<CertificateReport>,
     /// Its part in archiving. `None` if it has no archive.
     pub archive: Option<ArchiveReport>,
-    /// Its limits that can be reached, and how near they are. A task beyond its time limit is one of them.
+    /// Its limits that can be reached, and how near they are.
     pub limits: Vec<LimitUse>,
+    /// Its threads and background tasks that make no progress.
+    pub stalled: Vec<StalledTask>,
+    /// Why it cannot refresh the keys of the OIDC provider. `None` if it can, or if it has no provider.
+    pub stale_keys: Option<StaleKeys>,
 }
 
 /// A replica, as its node sees it.
@@ -546,10 +548,43 @@ pub struct Drill {
 pub struct LimitUse {
     /// What is counted, in the plural: `Kafka connections`.
     pub what: String,
+    /// Whom the limit concerns.
+    pub scope: LimitScope,
     /// The count.
     pub used: u64,
     /// The limit.
     pub max: u64,
     /// What lowers the count.
     pub next: NextStep,
+}
+
+/// Whom a limit concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum LimitScope {
+    /// All clients together.
+    Common,
+    /// One principal, which has a share of a common limit.
+    Principal,
+}
+
+/// A thread or a background task that makes no progress.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StalledTask {
+    /// Its name, such as `log-writer`.
+    pub task: String,
+    /// The cause. The text begins with an error code.
+    pub error: String,
+}
+
+/// A node cannot refresh the keys of the OIDC provider.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StaleKeys {
+    /// The last error.
+    pub cause: String,
+    /// Whether the node still accepts tokens.
+    pub has_keys: bool,
 }

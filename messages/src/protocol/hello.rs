@@ -13,7 +13,7 @@
 //! |---:|-----:|---------------------|-----------------------------------------------------------------|
 //! |  0 |    4 | magic               | `tdlg`                                                          |
 //! |  4 |    2 | version             | little-endian: the chosen version, or 0 if refused    |
-//! |  6 |    . | body                | version 1: bincode of the rest of [`Welcome`]; 0: oldest and newest version of the node, `u16` each |
+//! |  6 |    . | body                | version 2: bincode of the rest of [`Welcome`]; 0: oldest and newest version of the node, `u16` each |
 
 use bincode::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -7,7 +7,6 @@ use super::access::AccessRequest;
 use super::appends::AppendRequest;
 use super::backup::{BackupStep, BarrierStep, CopyKeysRequest};
 use super::balance::BalanceRequest;
-use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
 use super::health::HealthRequest;
@@ -38,7 +37,7 @@ pub enum Request {
     InitProducer,
     /// Appends the batch in the payload. The node answers when the batch is durable on a quorum.
     Produce { log: LogId },
-    /// Returns batches from an offset on, also those of open and aborted transactions.
+    /// Returns batches from an offset on.
     Fetch(FetchRequest),
     /// Returns the offset of a position in a log. With `any_replica`, any replica answers from its own
     /// copy; otherwise only the leader answers.
@@ -97,39 +96,29 @@ pub enum Request {
     /// Appends the batch in the payload, unchanged, if the log ends at `base` with `chain`. If the log
     /// has just this batch more, it was appended before, and nothing happens. The node answers as to
     /// `Produce`. If compaction has removed records of the batch in the source, `after` is the chain behind
-    /// it there. For a client with `alter` on the cluster, this is a restore: no limit of the channel holds.
-    Copy { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
+    /// it there.
+    Copy { log: LogId, base: Offset, chain: Chain, after: Option<Chain>, purpose: CopyPurpose },
     /// Returns the name and the URL of the cluster's archive. Any node answers.
     Archive,
     /// Begins or continues the part of one group in a backup, and returns how far it is. The leader of the
-    /// group answers.
-    Backup(BackupStep),
+    /// group answers. If the step completes the backup, the cluster deletes the backup at the age `keep_ms`.
+    Backup { step: BackupStep, keep_ms: Option<u64> },
     /// Returns the health verdict or a node's report, or acknowledges a loss.
     Health(HealthRequest),
     /// Returns events.
     Events(EventsRequest),
     /// Returns sizes, rates or lags.
     Usage(UsageRequest),
-    /// Returns decoded records, also those of open and aborted transactions.
-    Browse(BrowseRequest),
     /// Declares a zone, so that nodes may use it. A declared one is not an error.
     AddZone { zone: String },
     /// Removes a zone that no node is in. A missing one is not an error.
     RemoveZone { zone: String },
     /// Takes a step of the barrier of the backup with this token. The leader of the group answers.
     Barrier { token: u64, group: GroupId, step: BarrierStep },
-    /// As `Fetch`, up to the last stable offset. A control batch at its last offset replaces each aborted batch.
-    FetchCommitted(FetchRequest),
-    /// As `Browse`, without open and aborted transactions. The page has the last stable offset as its high watermark.
-    BrowseCommitted(BrowseRequest),
     /// Reads or aborts transactions.
     Transactions(TransactionRequest),
     /// Takes or acknowledges records of work queues, or reads or changes share groups.
     Queues(QueueRequest),
-    /// As `Backup`. If the step completes the backup, the cluster deletes that at the age `keep_ms`.
-    ExpiringBackup { step: BackupStep, keep_ms: u64 },
-    /// As `Copy`, but the limits of the channel hold for every client.
-    Import { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
     /// Shows or steers the balance of the cluster, or changes a channel's number of replicas.
     Balance(BalanceRequest),
     /// Returns the name of the cluster, as the node knows it. With `new`, changes it first. Any node answers.
@@ -142,7 +131,7 @@ pub enum Request {
     Mirror(Box<MirrorRequest>),
     /// Shows or changes the keys of encryption at rest.
     Keys(KeyRequest),
-    /// Prepares a `Copy` or an `Import` into an encrypted channel.
+    /// Prepares a `Copy` into an encrypted channel.
     CopyKeys(CopyKeysRequest),
 }
 
@@ -203,6 +192,27 @@ pub struct FetchRequest {
     /// If `true`, any replica answers with its committed batches; otherwise only the leader
     /// answers.
     pub any_replica: bool,
+    /// Whether the answer hides open and aborted transactions.
+    pub isolation: Isolation,
+}
+
+/// Which records a reader gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Isolation {
+    /// All batches as they are stored, up to the high watermark.
+    #[default]
+    Uncommitted,
+    /// The batches up to the last stable offset. Each aborted one is replaced by a control batch at its last offset.
+    Committed,
+}
+
+/// Why a client copies a batch. That decides whether the limits of the channel hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum CopyPurpose {
+    /// The limits hold, as for a producer.
+    Import,
+    /// No limit holds for a client with `alter` on the cluster. For any other client, a restore is an import.
+    Restore,
 }
 
 /// A position in a log.
@@ -229,7 +239,7 @@ impl Request {
             Self::Trim { .. } => "Trim",
             Self::InitProducer => "InitProducer",
             Self::Produce { .. } => "Produce",
-            Self::Fetch(_) | Self::FetchCommitted(_) => "Fetch",
+            Self::Fetch(_) => "Fetch",
             Self::OffsetAt { .. } => "OffsetAt",
             Self::NodeStatus { .. } => "NodeStatus",
             Self::ChainAt { .. } => "ChainAt",
@@ -252,11 +262,10 @@ impl Request {
             Self::Consumers(request) => request.name(),
             Self::Access(request) => request.name(),
             Self::Copy { .. } => "Copy",
-            Self::Import { .. } => "Import",
             Self::CopyKeys(_) => "CopyKeys",
             Self::Append(_) => "Append",
             Self::Archive => "Archive",
-            Self::Backup(_) | Self::ExpiringBackup { .. } => "Backup",
+            Self::Backup { .. } => "Backup",
             // Errors and logs have always had this name.
             Self::Barrier { .. } => "Cut",
             Self::Health(_) => "Health",
@@ -265,7 +274,6 @@ impl Request {
             Self::Search(_) => "Search",
             Self::Mirror(_) => "Mirror",
             Self::Keys(_) => "Keys",
-            Self::Browse(_) | Self::BrowseCommitted(_) => "Browse",
             Self::Transactions(request) => request.name(),
             Self::Queues(request) => request.name(),
             Self::AddZone { .. } => "AddZone",
@@ -292,11 +300,9 @@ impl Request {
             | Self::RemoveZone { .. }
             | Self::SetCursor { .. }
             | Self::Copy { .. }
-            | Self::Import { .. }
             | Self::Append(_)
             | Self::Barrier { .. }
-            | Self::ExpiringBackup { .. }
-            | Self::Backup(_) => true,
+            | Self::Backup { .. } => true,
             Self::CopyKeys(request) => matches!(request, CopyKeysRequest::Adopt { .. }),
             Self::Rebalance { dry_run } => !*dry_run,
             Self::ClusterName { new } => new.is_some(),
@@ -325,9 +331,6 @@ impl Request {
             | Self::Events(_)
             | Self::Usage(_)
             | Self::Search(_)
-            | Self::Browse(_)
-            | Self::BrowseCommitted(_)
-            | Self::FetchCommitted(_)
             | Self::Echo { .. } => false,
         }
     }
@@ -358,24 +361,8 @@ impl Request {
             Self::NodeStatus { with_logs: false }
                 | Self::Cluster
                 | Self::Echo { .. }
-                | Self::Health(HealthRequest::Verdict | HealthRequest::FullVerdict)
+                | Self::Health(HealthRequest::Verdict)
         )
-    }
-
-    /// The request with the same effect on a node of release 0.1, if that cannot decode this one. Such a node has no
-    /// transactions, and checks no limits of an import.
-    #[must_use]
-    pub fn without_transactions(&self) -> Option<Self> {
-        if let Self::Import { log, base, chain, after } = *self {
-            return Some(Self::Copy { log, base, chain, after });
-        }
-        if let Self::FetchCommitted(fetch) = self {
-            return Some(Self::Fetch(fetch.clone()));
-        }
-        if let Self::OffsetAt { log, at: OffsetSpec::Stable, any_replica } = *self {
-            return Some(Self::OffsetAt { log, at: OffsetSpec::Latest, any_replica });
-        }
-        (*self == Self::Health(HealthRequest::FullVerdict)).then_some(Self::Health(HealthRequest::Verdict))
     }
 
     /// Whether the request needs a payload. All other requests must have none.
@@ -385,7 +372,6 @@ impl Request {
             self,
             Self::Produce { .. }
                 | Self::Copy { .. }
-                | Self::Import { .. }
                 | Self::Echo { .. }
                 | Self::Queues(QueueRequest::Restore { .. } | QueueRequest::WriteLetters { .. })
         )

@@ -13,7 +13,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::records::Record;
 
-use super::browse::{BrowsedRecord, Excerpt};
+use super::excerpts::{BrowsedRecord, Excerpt};
 pub use token::SearchTokenError;
 
 /// Most records in one page.

@@ -104,11 +104,11 @@ fn take(received: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
 /// One frame of each kind, in a fixed order, as kept in testdata.
 fn all_frames() -> BytesMut {
     let mut out = BytesMut::new();
-    Hello { version_lowest: 1, version_highest: 1, client: "golden 0.1.0".to_owned() }
+    Hello { version_lowest: 2, version_highest: 2, client: "golden 0.3.0".to_owned() }
         .encode(&mut out)
         .unwrap();
     HelloAnswer::Welcome(welcome()).encode(&mut out).unwrap();
-    HelloAnswer::Refused(HelloRefusal { version_lowest: 1, version_highest: 1 }).encode(&mut out).unwrap();
+    HelloAnswer::Refused(HelloRefusal { version_lowest: 2, version_highest: 2 }).encode(&mut out).unwrap();
     out.unsplit(frames(&samples::requests(), &samples::answers()));
     out
 }
@@ -126,7 +126,7 @@ fn frames(requests: &[Request], answers: &[Result<Answer, ErrorReply>]) -> Bytes
 
 fn welcome() -> Welcome {
     Welcome {
-        version: 1,
+        version: 2,
         cluster: ClusterId(5),
         origin: Some(Incarnation(7)),
         node: NodeId(1),
@@ -137,14 +137,14 @@ fn welcome() -> Welcome {
 }
 
 #[test]
-fn version_1_bytes_never_change() {
-    assert_eq!(all_frames(), include_bytes!("../../testdata/format-1/protocol-frames.bin").as_slice());
+fn version_2_bytes_never_change() {
+    assert_eq!(all_frames(), include_bytes!("../../testdata/format-2/protocol-frames.bin").as_slice());
 }
 
 #[test]
-fn version_1_bytes_of_monitoring_never_change() {
+fn version_2_bytes_of_monitoring_never_change() {
     let found = frames(&monitoring::requests(), &monitoring::answers());
-    assert_eq!(&found[..], include_bytes!("../../testdata/format-1/protocol-monitoring.bin").as_slice());
+    assert_eq!(&found[..], include_bytes!("../../testdata/format-2/protocol-monitoring.bin").as_slice());
 }
 
 /// Refusals with each error code and each retry advice, in a fixed order.
@@ -183,8 +183,8 @@ fn all_refusals() -> BytesMut {
 }
 
 #[test]
-fn version_1_error_codes_never_change() {
-    assert_eq!(all_refusals(), include_bytes!("../../testdata/format-1/protocol-refusals.bin").as_slice());
+fn version_2_error_codes_never_change() {
+    assert_eq!(all_refusals(), include_bytes!("../../testdata/format-2/protocol-refusals.bin").as_slice());
 }
 
 #[test]
@@ -303,13 +303,23 @@ fn greetings_choose_the_newest_common_version_or_refuse() {
     Hello::new("test").encode(&mut bytes).unwrap();
     let hello = Hello::decode(&take(&mut bytes).unwrap().unwrap()).unwrap();
     assert_eq!(hello, Hello::new("test"));
-    assert_eq!(hello.choose_version(), Ok(1));
-    let later = Hello { version_lowest: 2, version_highest: 9, client: String::new() };
+    assert_eq!(hello.choose_version(), Ok(2));
+    let later = Hello { version_lowest: 3, version_highest: 9, client: String::new() };
     let refusal = later.choose_version().unwrap_err();
     for answer in [HelloAnswer::Welcome(welcome()), HelloAnswer::Refused(refusal)] {
         answer.encode(&mut bytes).unwrap();
         assert_eq!(HelloAnswer::decode(&take(&mut bytes).unwrap().unwrap()), Ok(answer));
     }
+}
+
+/// The bytes are those that releases 0.1 and 0.2 send and read.
+#[test]
+fn a_client_of_version_1_gets_a_refusal_that_it_can_read() {
+    let mut bytes = BytesMut::from(&b"\x19\0\0\0\x15\0\0\0tdlg\x01\0\x01\0tidelog 0.2.0"[..]);
+    let hello = Hello::decode(&take(&mut bytes).unwrap().unwrap()).unwrap();
+    assert_eq!(hello.client, "tidelog 0.2.0");
+    HelloAnswer::Refused(hello.choose_version().unwrap_err()).encode(&mut bytes).unwrap();
+    assert_eq!(&bytes[..], b"\x0e\0\0\0\x0a\0\0\0tdlg\0\0\x02\0\x02\0");
 }
 
 #[test]

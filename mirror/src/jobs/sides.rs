@@ -280,8 +280,9 @@ impl<'a> Side<'a> {
             max_bytes: FETCH_BYTES,
             max_wait_ms: 500,
             any_replica: true,
+            isolation,
         };
-        match Box::pin(mirrors.broker.records().fetch(&request, isolation, &mut NoBudget)).await {
+        match Box::pin(mirrors.broker.records().fetch(&request, &mut NoBudget)).await {
             Ok(read) => Ok(Page {
                 batches: read.batches,
                 aborted: Vec::new(),

@@ -87,8 +87,8 @@ impl Keyring<'_> {
         members.map(|(node, _)| (node, answers.remove(&node))).collect()
     }
 
-    /// Checks that this node has the master keys of the cluster that it is about to join. Release 0.1 gives no answer, so
-    /// a join needs none. A node that joins without the keys serves no client.
+    /// Checks that this node has the master keys of the cluster that it is about to join. Without an answer, the
+    /// join continues. A node that joins without the keys serves no client.
     pub(crate) async fn check_join(self) -> Result<(), KeyError> {
         let answers = self.node.key_reports(ANSWER_MAX, |report| report.in_use.is_some()).await;
         let given = self.master_keys().ids();

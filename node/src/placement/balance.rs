@@ -63,7 +63,7 @@ pub(crate) fn plan_round(
         return Vec::new();
     }
     if !catalogue.supports_balance() {
-        // Nodes of release 0.1 send no reports. Only the number of groups counts.
+        // The commands of the balance by load need a newer apply version. Only the number of groups counts.
         return balance(catalogue, connected, loads);
     }
     let alive: BTreeSet<NodeId> =
@@ -370,7 +370,7 @@ impl Round<'_> {
         }
     }
 
-    /// Whether the rule of release 0.1 would give some groups clearly more of a new channel than others.
+    /// Whether the rule of apply version 1 would give some groups clearly more of a new channel than others.
     fn has_uneven_groups(&self) -> bool {
         let mut kinds: BTreeMap<Replication, (usize, usize)> = BTreeMap::new();
         for (id, placement) in self.catalogue.groups() {

@@ -67,7 +67,7 @@ fn candidates(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement)
         prefer(&|node| *node == chosen);
     }
     if group == GroupId::META && catalogue.supports_balance() {
-        // Its leader has the history of the loads, so it stays while other groups move. Release 0.1 lacks this rule.
+        // Its leader has the history of the loads, so it stays while other groups move.
         nodes.truncate(1);
     }
     nodes

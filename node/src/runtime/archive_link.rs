@@ -188,7 +188,7 @@ pub(crate) struct ArchiveState {
     pub(crate) failing: Option<(Moment, String)>,
     /// The last drill that succeeded. The catalogue has those that failed.
     pub(crate) passed: Option<Drill>,
-    /// A backup that cannot be read, as a failed drill of no log. Release 0.1 can decode that.
+    /// A backup that cannot be read, as a failed drill of no log.
     pub(crate) unreadable: Option<Drill>,
     /// The last record that a client could not read. It waits for a drill.
     pub(crate) doubted: Option<(LogId, Offset)>,

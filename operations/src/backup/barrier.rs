@@ -28,7 +28,7 @@ use crate::error::{OperationError, Result};
 /// The answer of a group to a step. If it has copied its state, the last entry of that copy.
 type Noted = Result<Option<(Term, RaftIndex)>, RequestError>;
 
-/// Whether every node supports transactions. Until then there are none, and a node may not know barriers.
+/// Whether every node supports transactions. Until then there are none, and no group can apply a hold.
 pub(super) async fn is_needed(client: &AdminClient) -> Result<bool> {
     let nodes = client.cluster().await?.nodes;
     Ok(nodes

@@ -88,8 +88,6 @@ impl Template {
             }
             defaults => defaults?,
         };
-        // Release 0.1 does not know this setting.
-        self.inherited.retain(|(name, _)| name != HELD.0 || defaults.iter().any(|here| here.name == *name));
         let is_default = |(name, value): &(String, String)| {
             defaults.iter().any(|here| (&here.name, &here.value) == (name, value))
         };

@@ -145,7 +145,7 @@ pub(super) async fn set_queues(
     let mut groups = plan(&saved, positions, copies, &letters, scope, client.clock.wall());
     let mut copied = CopiedQueues::of(&groups, catalogue, copies);
     let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
-    // A cluster of an older release knows no share groups, and may get a source without any.
+    // A source without share groups needs no permission for those of this cluster.
     let is_empty = groups.is_empty() && with_letters.is_empty();
     for found in if is_empty { Vec::new() } else { client.share_groups().await? } {
         to_relink.extend(with_letters.remove_entry(&found.name));

@@ -11,13 +11,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidelog_messages::access::{Acl, Effect, Operations, Principal, RuleKey, UserKeys};
+use tidelog_messages::access::{Acl, Effect, OperationBits, Operations, Principal, RuleKey, UserKeys};
 use tidelog_messages::quotas::{QUOTAS_MAX, QuotaChange, Quotas, Rates};
 use tidelog_tls::scram;
 use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation, Revocations};
+use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{CertificateId, ClusterId};
 
 use super::command::AccessChange;
+use crate::command::items;
 use crate::keys::has_valid_sizes;
 use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
@@ -30,6 +32,19 @@ pub const ACLS_MAX: u32 = 10_000;
 
 /// The operations of each rule.
 pub type Acls = BTreeMap<RuleKey, Operations>;
+
+/// Writes the rules as a list, in the order of their keys.
+pub(crate) fn write_acls(out: &mut FieldWriter, acls: &Acls) {
+    out.each(acls.iter(), items(ACLS_MAX), |out, (key, operations)| {
+        out.put(key).put(&OperationBits(operations.clone()));
+    });
+}
+
+/// Reads what [`write_acls`] has written.
+pub(crate) fn read_acls(from: &mut FieldReader<'_>, field: &'static str) -> Result<Acls, MalformedField> {
+    let stored: BTreeMap<RuleKey, OperationBits> = from.map(field, items(ACLS_MAX))?;
+    Ok(stored.into_iter().map(|(key, OperationBits(operations))| (key, operations)).collect())
+}
 
 impl Catalogue {
     /// What the cluster stores of a user's password. `None` if there is no such user.

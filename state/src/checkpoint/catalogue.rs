@@ -14,7 +14,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::zones::ZONES_MAX;
 
-use crate::access::{ACLS_MAX, USERS_MAX, check_acl, check_user};
+use crate::access::{USERS_MAX, check_acl, check_user, read_acls, write_acls};
 use crate::channels::settings::Settings;
 use crate::channels::{
     CHANNELS_MAX, Channel, ChannelState, DEFAULTS_MAX, ENDED_GENERATIONS_MAX, EndedGeneration,
@@ -150,7 +150,8 @@ impl Catalogue {
         out.map(&self.groups, items(GROUPS_MAX));
         out.each(self.channels.values(), items(CHANNELS_MAX), |out, channel| channel.write(out));
         out.each(self.ended.iter(), ENDED_GENERATIONS_MAX, write_pair);
-        out.put(&self.ends).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
+        out.put(&self.ends).map(&self.users, items(USERS_MAX));
+        write_acls(&mut out, &self.acls);
         out.map(&self.revoked, items(REVOCATIONS_MAX));
         out.map(&self.defaults, items(DEFAULTS_MAX));
         out.set(&self.zones, ZONES_MAX);
@@ -327,7 +328,7 @@ impl Catalogue {
 
     fn read_access(&mut self, from: &mut FieldReader<'_>) -> Result<(), MalformedField> {
         self.users = Arc::new(from.map("users", items(USERS_MAX))?);
-        self.acls = Arc::new(from.map("acls", items(ACLS_MAX))?);
+        self.acls = Arc::new(read_acls(from, "acls")?);
         let is_valid = self.user_keys().all(|(name, keys)| check_user(name, keys).is_ok())
             && self.rules().all(|acl| check_acl(&acl).is_ok());
         if !is_valid {

@@ -15,7 +15,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT
 use tidelog_wire::ids::{ChannelUuid, Generation, Partition};
 
 use super::change::MirrorRefusal;
-use crate::access::{ACLS_MAX, Acls};
+use crate::access::{Acls, read_acls, write_acls};
 use crate::channels::settings::Setting;
 use crate::channels::{CHANNELS_MAX, Channel, ChannelChange, ChannelStart, check_name};
 use crate::command::items;
@@ -268,7 +268,7 @@ impl Field for Mirror {
     fn write(&self, out: &mut FieldWriter) {
         out.put(&self.id).put(&self.spec).put(&self.cluster_id).put(&self.state);
         out.set(&self.released, RELEASED_MAX).set(&self.left_behind, LEFT_BEHIND_MAX);
-        out.map(&self.rules, items(ACLS_MAX));
+        write_acls(out, &self.rules);
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
@@ -279,7 +279,7 @@ impl Field for Mirror {
             state: from.get("state")?,
             released: from.set("released", RELEASED_MAX)?,
             left_behind: from.set("left_behind", LEFT_BEHIND_MAX)?,
-            rules: Arc::new(from.map("rules", items(ACLS_MAX))?),
+            rules: Arc::new(read_acls(from, "rules")?),
         })
     }
 }

@@ -148,9 +148,16 @@ pub(crate) async fn fetch_from(
     let start = broker.records().offset_at(log, OffsetSpec::Earliest, true).await?;
     let (mut offset, mut all) = (start.max(Offset(from)), Vec::new());
     loop {
-        let request =
-            FetchRequest { log, offset, max_bytes: 1 << 20, min_bytes: 0, max_wait_ms: 0, any_replica: true };
-        let fetched = Box::pin(broker.records().fetch(&request, isolation, &mut Unlimited)).await?;
+        let request = FetchRequest {
+            log,
+            offset,
+            max_bytes: 1 << 20,
+            min_bytes: 0,
+            max_wait_ms: 0,
+            any_replica: true,
+            isolation,
+        };
+        let fetched = Box::pin(broker.records().fetch(&request, &mut Unlimited)).await?;
         all.extend(batches_of(&fetched.batches));
         if fetched.next_offset <= offset || fetched.next_offset >= fetched.high_watermark {
             return Ok((fetched, all));

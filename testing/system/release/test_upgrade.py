@@ -1,15 +1,19 @@
-"""Rolls a loaded cluster of three nodes from an older build to the current one.
+"""Upgrades a loaded cluster of three nodes from an older build to the current one.
 
-1. The older programs create the cluster. A Kafka producer writes all the time, and so does `tidelog produce` of the
-   older build. A member of a consumer group reads and commits.
-2. The nodes get the current program, one after the other. Before the last one, node 0 goes back and forward again.
-   After each step the node must run the expected program, and every partition must take records.
-   A transactional producer tries all the time. If the older build has no transactions, they start with the last node.
-   So do work queues. Until then, share groups and the settings of queues must be refused.
+The two builds have no protocol version in common, so all nodes stop once.
+
+1. The older programs create the cluster. A Kafka producer and a transactional one write all the time, and a member of a
+   consumer group reads and commits. `tidelog produce` of the older build writes until the stop.
+2. All nodes stop under that load, with SIGTERM or SIGKILL. They start with the current program.
 3. Each acknowledged record must be at its offset. Commits and a cursor must have their values, and the replicas must be
-   equal and intact. The same must be true after a restart of all nodes.
-4. The cluster grows to six nodes. The topic of the older build must spread over them, and step 3 must hold again.
-5. The cluster enables encryption, which it has refused before its last upgrade. Step 3 must hold once more.
+   equal and intact. The same must be true after another restart of all nodes.
+
+One cluster has apply version 1, as release 0.1 leaves it. It also tests a rolling upgrade, and what follows:
+
+4. Before step 3, the nodes get the newest apply version one after the other. Before the last one, node 0 goes back and
+   forward again. Transactions, work queues and encryption must be refused until the last node is upgraded.
+5. The cluster grows to six nodes. The topic of the older build must spread over them, and step 3 must hold again.
+6. The cluster enables encryption. Step 3 must hold once more.
 """
 
 import functools
@@ -24,11 +28,13 @@ from system.harness import install
 from system.harness.cluster import configure
 from system.harness.kafka import Kafka, compare
 from system.harness.load import Ledger, Load, NativeLoad
-from system.harness.processes import ROOT, attempt, poll, run, until
+from system.harness.processes import ROOT, poll, run, until
 
 STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
-# The apply versions that introduced transactions, work queues, encryption and denials.
-TRANSACTIONS_VERSION = QUEUES_VERSION = KEYS_VERSION = DENIALS_VERSION = 2
+# On a busy machine, a late heartbeat must not cause an election.
+SETTINGS = {"raft.tick_ms": 150}
+# With this setting, a node keeps to the rules of release 0.1.
+FIRST_RULES = {"raft.apply_version_max": 1}
 PARTITIONS = {"kafka": 24, "native": 1, "ledger": 3}
 
 
@@ -89,7 +95,7 @@ class Member:
 
 
 class Queues:
-    """Tries the settings of work queues with the new programs, and share groups with a Kafka client."""
+    """Tries the settings of work queues, and share groups with a Kafka client."""
 
     # Their coordinators differ, so some are at upgraded nodes.
     GROUPS = [f"workers-{number}" for number in range(6)]
@@ -99,8 +105,8 @@ class Queues:
         ["channel", "configure", "ledger", "--set", "retention.finished=true"],
     ]
 
-    def __init__(self, cluster, programs):
-        self.cluster, self.tidelog = cluster, [programs / "tidelog", "--profile", cluster.profile]
+    def __init__(self, cluster):
+        self.cluster = cluster
 
     def configure(self):
         """Returns the error. Each call has a new client, which looks for the controller."""
@@ -115,10 +121,10 @@ class Queues:
         return consumer
 
     def check_refused(self):
-        """An upgraded node asks for the upgrade. An older one knows no such setting, and lets a share consumer wait."""
+        """The nodes ask for the upgrade."""
         for change in self.CHANGES:
-            done = attempt(*self.tidelog, *change)
-            assert done.returncode != 0 and (self.ADVICE in done.stderr or "there is no setting" in done.stderr)
+            done = self.cluster.attempt(*change)
+            assert done.returncode != 0 and self.ADVICE in done.stderr, done
 
         def gives_advice():
             assert (error := self.configure()), "a share group has got a setting before the last node was upgraded"
@@ -145,7 +151,7 @@ class Queues:
         for change in self.CHANGES:
             until(
                 change,
-                lambda: (done := attempt(*self.tidelog, *change)).returncode == 0 or "exists already" in done.stderr,
+                lambda: (done := self.cluster.attempt(*change)).returncode == 0 or "exists already" in done.stderr,
             )
         until("the settings of a share group", lambda: self.configure() is None)
         worker, found = self.worker(self.GROUPS[0]), set()
@@ -164,96 +170,177 @@ def wait_until_healthy(cluster):
     assert poll(lambda: cluster.findings() <= {"disk_filling"}), f"the cluster stays unhealthy: {cluster.findings()}"
 
 
-def roll(cluster, builds, load, ledger, queues):
-    wait_until_healthy(cluster)
-    # The exit code follows the verdict, which is `unavailable` for a moment while a new cluster spreads its leaders.
-    version = cluster.report("cluster", "status")["nodes"][0]["apply_version"]
-    keys = [builds["new"] / "tidelog", "--profile", cluster.profile, "keys"]
-    run(*keys, "generate", "--file", cluster.dir / "master.keys")
-    configurations = {node: (cluster.node(node) / "config.toml").read_text() for node, _ in STEPS}
+class Traffic:
+    """Creates the channels, and keeps clients busy with them."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        for channel, partitions in PARTITIONS.items():
+            cluster.create(channel, "--segment-bytes", "16KiB", partitions=partitions)
+        until("the cursor", lambda: cluster.succeeds("cursor", "set", "native", "reader", 0))
+        self.load = Load(cluster, cluster.kafka, "kafka", PARTITIONS["kafka"], pause=0.08)
+        self.member = Member(cluster)
+        self.ledger = Ledger(cluster, PARTITIONS["ledger"])
+        self.native = NativeLoad(cluster, "native")
+        # The acknowledged records of the channel `native`.
+        self.lines = []
+        self.load.wait_for_progress(records=200)
+        until("the first commit", lambda: self.member.committed)
+
+    def stop_native(self):
+        self.native.stop()
+        self.lines += self.native.sent
+
+    def finish(self):
+        self.ledger.finish()
+        self.load.stop()
+        self.stop_native()
+        self.member.finish(self.load.acknowledged)
+
+    def verify(self):
+        cluster = self.cluster
+
+        def are_equal():
+            compared = cluster.report("cluster", "compare", "--deep")
+            assert not compared.get("differ"), compared
+            # The work queue has added a log.
+            return compared.get("equal") == sum(PARTITIONS.values()) + 1 and "error" not in compared
+
+        wait_until_healthy(cluster)
+        until("equal and intact replicas", are_equal)
+        cluster.run("cluster", "compare", "--deep")
+        self.ledger.verify()
+        records = self.load.verify()
+        for replica in cluster.json("channel", "describe", "native")["partitions"][0]["replicas"]:
+            read = [(one["offset"], one["value"]) for one in cluster.records("native", "--node", replica["node"])]
+            compare(read, list(enumerate(self.lines)))
+        partitions = cluster.json("group", "describe", "readers")["partitions"]
+        assert {one["partition"]: one["committed"] for one in partitions} == self.member.committed
+        assert cluster.json("cursor", "get", "native", "reader")["offset"] == 0
+        print(f"verified {records + len(self.lines)} records and {len(self.ledger.committed)} transactions")
+
+
+def runs(cluster, node, programs):
+    return os.path.samefile(f"/proc/{cluster.pid(node)}/exe", programs / "tidelogd")
+
+
+def stop_and_upgrade(cluster, traffic, programs, stop):
+    """Stops all nodes with the signal `stop` while the Kafka clients run, and starts them with `programs`."""
+    traffic.stop_native()
+    if stop == "SIGKILL":
+        cluster.kill(*cluster.admin)
+    else:
+        cluster.down()
+    print(f"{stop} after {len(traffic.load.acknowledged)} records and {len(traffic.ledger.committed)} transactions")
+    cluster.programs = programs
+    cluster.up("--tidelogd", programs / "tidelogd")
+    assert all(runs(cluster, node, programs) for node in cluster.admin)
+    traffic.native = NativeLoad(cluster, "native")
+    traffic.load.wait_for_progress(records=50)
+
+
+def set_rules(cluster, node, name):
+    """Restarts a node with the rules of release 0.1 if `name` is "old", and otherwise with the newest ones."""
+    file = cluster.node(node) / "config.toml"
+    lines = file.read_text().splitlines(keepends=True)
+    file.write_text("".join(line for line in lines if "apply_version_max" not in line))
+    if name == "old":
+        configure(file, FIRST_RULES)
+    cluster.restart(node)
+
+
+def roll(cluster, traffic, queues):
+    cluster.run("keys", "generate", "--file", cluster.dir / "master.keys")
+    cluster.settings = SETTINGS
+    for node in cluster.admin:
+        configure(cluster.node(node) / "config.toml", {"encryption.key_file": "../master.keys"})
     for node, name in STEPS:
         wait_until_healthy(cluster)
-        assert version >= TRANSACTIONS_VERSION or ledger.number == 0, "a transaction has begun before the last upgrade"
-        if version < QUEUES_VERSION and (node, name) == STEPS[-1]:
+        assert traffic.ledger.number == 0, "a transaction has begun before the last upgrade"
+        if (node, name) == STEPS[-1]:
             queues.check_refused()
             wait_until_healthy(cluster)
-        if version < KEYS_VERSION and (node, name) == STEPS[-1]:
-            refused = attempt(*keys, "enable")
-            assert refused.returncode == 1 and "upgrade all nodes" in refused.stderr, refused
-        # Release 0.1 refuses a configuration with this key.
-        (cluster.node(node) / "config.toml").write_text(configurations[node])
-        if name == "new":
-            configure(cluster.node(node) / "config.toml", {"encryption.key_file": "../master.keys"})
-        cluster.restart(node, "--tidelogd", builds[name] / "tidelogd")
-        assert os.path.samefile(f"/proc/{cluster.pid(node)}/exe", builds[name] / "tidelogd")
-        load.wait_for_progress(records=50)
-        print(f"node {node} runs the {name} program: {len(load.acknowledged)} records so far")
+            cluster.refuses("upgrade all nodes", "keys", "enable")
+        set_rules(cluster, node, name)
+        traffic.load.wait_for_progress(records=50)
+        print(f"node {node} has the {name} rules: {len(traffic.load.acknowledged)} records so far")
 
 
-def verify(cluster, load, member, native, ledger):
-    def are_equal():
-        compared = cluster.report("cluster", "compare", "--deep")
-        assert not compared.get("differ"), compared
-        # The work queue has added a log.
-        return compared.get("equal") == sum(PARTITIONS.values()) + 1 and "error" not in compared
-
-    wait_until_healthy(cluster)
-    until("equal and intact replicas", are_equal)
-    cluster.run("cluster", "compare", "--deep")
-    ledger.verify()
-    load.verify()
-    for replica in cluster.json("channel", "describe", "native")["partitions"][0]["replicas"]:
-        read = [(one["offset"], one["value"]) for one in cluster.records("native", "--node", replica["node"])]
-        compare(read, list(enumerate(native.sent)))
-    commits = {one["partition"]: one["committed"] for one in cluster.json("group", "describe", "readers")["partitions"]}
-    assert commits == member.committed
-    assert cluster.json("cursor", "get", "native", "reader")["offset"] == 0
-
-
-def test_upgrade(cluster, builds):
-    cluster.programs = builds["old"]
-    # On a busy machine, a late heartbeat must not cause an election.
-    cluster.start(settings={"raft.tick_ms": 150})
-    for channel, partitions in PARTITIONS.items():
-        cluster.create(channel, "--segment-bytes", "16KiB", partitions=partitions)
-    until("the cursor", lambda: cluster.succeeds("cursor", "set", "native", "reader", 0))
-    load = Load(cluster, cluster.kafka, "kafka", PARTITIONS["kafka"], pause=0.08)
-    member, native = Member(cluster), NativeLoad(cluster, "native")
-    load.wait_for_progress(records=200)
-    until("the first commit", lambda: member.committed)
-    ledger, queues = Ledger(cluster, PARTITIONS["ledger"]), Queues(cluster, builds["new"])
-
-    roll(cluster, builds, load, ledger, queues)
-    ledger.finish()
-    load.stop()
-    native.stop()
-    member.finish(load.acknowledged)
-    cluster.programs = builds["new"]
-    queues.check_working(native.sent)
-    verify(cluster, load, member, native, ledger)
+def finish_and_verify(cluster, traffic, queues):
+    traffic.finish()
+    queues.check_working(traffic.lines)
+    traffic.verify()
     cluster.down()
     cluster.up()
-    verify(cluster, load, member, native, ledger)
+    traffic.verify()
+
+
+@pytest.mark.parametrize("stop", ["SIGTERM", "SIGKILL"])
+def test_an_upgrade_after_a_stop_of_all_nodes_loses_nothing(cluster, builds, stop):
+    cluster.programs = builds["old"]
+    traffic = Traffic(cluster.start(settings=SETTINGS))
+    traffic.ledger.wait_for_progress()
+    stop_and_upgrade(cluster, traffic, builds["new"], stop)
+    finish_and_verify(cluster, traffic, Queues(cluster))
+
+
+def test_a_cluster_with_the_first_apply_version_rolls_to_the_newest_and_grows(cluster, builds):
+    cluster.programs = builds["old"]
+    traffic = Traffic(cluster.start(settings=SETTINGS | FIRST_RULES))
+    stop_and_upgrade(cluster, traffic, builds["new"], "SIGKILL")
+    queues = Queues(cluster)
+    roll(cluster, traffic, queues)
+    finish_and_verify(cluster, traffic, queues)
 
     cluster.add_nodes(3)
     led, stored = cluster.shares("kafka")
     print(f"six nodes lead {led} partitions, and store {stored}")
     # The four groups of the older build could have only four leaders.
     assert all(3 <= count <= 5 for count in led) and all(9 <= count <= 15 for count in stored)
-    verify(cluster, load, member, native, ledger)
+    traffic.verify()
 
     assert set(cluster.json("keys", "enable")["plain_channels"]) >= {"kafka", "native"}
     cluster.run("produce", "native", given=SECRET)
-    native.sent.append(SECRET)
-    verify(cluster, load, member, native, ledger)
+    traffic.lines.append(SECRET)
+    traffic.verify()
     assert not any(SECRET.encode() in content for content in contents(cluster.dir).values() if content)
 
 
-def test_denials_wait_for_the_last_node_and_a_restore_without_them_allows_nothing(cluster, new_cluster, builds):
+def test_the_two_builds_refuse_each_other_and_a_cluster_can_go_back(cluster, builds):
     cluster.programs = builds["old"]
-    cluster.start("--groups", 1, settings={"raft.tick_ms": 150})
-    if cluster.report("cluster", "status")["nodes"][0]["apply_version"] >= DENIALS_VERSION:
-        pytest.skip("the older build has denials")
+    cluster.start("--groups", 1, settings=SETTINGS)
+    load = Load(cluster, cluster.kafka, "kafka", 2)
+    load.wait_for_progress()
+    cluster.programs = builds["new"]
+    print(cluster.refuses("the client speaks versions 2 to 2, the node 1 to 1: upgrade the nodes", "channel", "list"))
+
+    # An operator tries a rolling upgrade. The node never becomes ready, and the other two continue.
+    cluster.programs = builds["old"]
+    assert not cluster.succeeds(
+        "restart-node", "--dir", cluster.dir, "--node", 0, "--tidelogd", builds["new"] / "tidelogd", "--wait-seconds", 5
+    )
+    for node in cluster.admin:
+        until(f"the refusal in the log of node {node}", lambda: "E1304" in cluster.log(node))
+        print(next(line for line in cluster.log(node).splitlines() if "E1304" in line))
+    load.wait_for_progress()
+
+    cluster.down()
+    cluster.programs = builds["new"]
+    cluster.up("--tidelogd", builds["new"] / "tidelogd")
+    load.wait_for_progress()
+    cluster.programs = builds["old"]
+    print(cluster.refuses("E1528 protocol: the client speaks versions 1 to 1, the node 2 to 2", "channel", "list"))
+
+    # The builds have the same apply version and formats.
+    cluster.down()
+    cluster.up("--tidelogd", builds["old"] / "tidelogd")
+    assert all(runs(cluster, node, builds["old"]) for node in cluster.admin)
+    load.wait_for_progress()
+    load.verify()
+
+
+def test_denials_wait_for_the_last_node_and_a_restore_without_them_allows_nothing(cluster, new_cluster):
+    cluster.start("--groups", 1, settings=SETTINGS | FIRST_RULES)
     (archive := cluster.folder / "archive").mkdir()
     with new_cluster() as lost:
         lost.start_alone(kafka_listen="127.0.0.1:0", archive_url=archive.as_uri())
@@ -261,9 +348,8 @@ def test_denials_wait_for_the_last_node_and_a_restore_without_them_allows_nothin
         lost.run("acl", "add", "user:ann", "read", "channel:wages", "--deny")
         lost.run("backup", "--name", "nightly")
         rules = lost.json("acl", "list")
-    cluster.programs, upgraded = builds["new"], ["--tidelogd", builds["new"] / "tidelogd"]
     for node in [0, 1]:
-        cluster.restart(node, *upgraded)
+        set_rules(cluster, node, "new")
     wait_until_healthy(cluster)
     for principal, *options in [["user:bob", "--deny"], ["user:bob", "--from", "10.0.0.0/8"], ["role:ops"]]:
         cluster.refuses("upgrade all nodes", "acl", "add", principal, "read", "channel:*", *options)
@@ -274,6 +360,6 @@ def test_denials_wait_for_the_last_node_and_a_restore_without_them_allows_nothin
     assert done.returncode == 1 and "until every denial is restored" in done.stdout + done.stderr, done
     assert cluster.json("acl", "list") == {"acls": [], "denials": []} and "ann" not in cluster.run("user", "list")
 
-    cluster.restart(2, *upgraded)
+    set_rules(cluster, 2, "new")
     until("the restore", lambda: cluster.succeeds(*restore))
     assert cluster.json("acl", "list") == rules and "ann" in cluster.run("user", "list")

@@ -11,7 +11,6 @@ use tidelog_client::{
     BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
     NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
-use tidelog_messages::protocol::ErrorReply;
 use tidelog_state::channels::settings::{Setting, with_unit};
 use tidelog_wire::ids::Offset;
 use tokio::time::{Duration, Instant};
@@ -233,9 +232,7 @@ impl Unwritable {
     async fn ask(client: &Client) -> Self {
         Self(match tokio::time::timeout(STARTS_WITHIN, client.unwritable_channels()).await {
             Ok(Ok(all)) => Some(all.into_iter().collect()),
-            // A cluster with a node of release 0.1 has none.
-            Ok(Err(error)) => error.reply().is_some_and(ErrorReply::is_undecodable).then(BTreeMap::new),
-            Err(_) => None,
+            Ok(Err(_)) | Err(_) => None,
         })
     }
 

@@ -78,7 +78,7 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
 }
 
 async fn name(new: Option<ClusterName>, client: &Client, output: &Output) -> Result<()> {
-    let (old, id) = (online::ask_name(client).await?, client.cluster_id());
+    let (old, id) = (client.cluster_name().await?, client.cluster_id());
     let shown = ClusterName::or_id(old.clone(), id);
     let (text, name) = match new.map(|new| new.to_string()) {
         Some(new) => {

@@ -36,9 +36,6 @@ const STALLS: [(StuckCause, &str, &str); 2] = [
 /// The queues of the cluster, or why they are unknown.
 pub(super) async fn ask(client: &Client) -> Result<QueueUsage, String> {
     match tokio::time::timeout(ANSWER_MAX, Box::pin(client.queue_usage())).await {
-        Ok(Err(error)) if error.reply().is_some_and(|reply| reply.is_undecodable()) => {
-            Err("a node runs a release without them".to_owned())
-        }
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer within {} s", ANSWER_MAX.as_secs())),
     }

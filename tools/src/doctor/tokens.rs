@@ -19,8 +19,6 @@ pub(super) async fn check(client: &Client, report: &mut Report) {
                 rules.len()
             )
         })),
-        // Release 0.1 accepts no tokens.
-        Ok(Err(error)) if error.reply().is_some_and(|reply| reply.is_undecodable()) => {}
         Ok(Err(_)) | Err(_) => report.skip("rules that cover every token, because no node has listed them"),
     }
 }

@@ -292,7 +292,7 @@ impl Layout {
 
     fn write_config(&self, node: u64) -> Result<()> {
         files::create_folder(&self.node_folder(node))?;
-        // All nodes share the sources of mirrors. A node of release 0.1 would refuse the key `mirror.sources`.
+        // All nodes share the sources of mirrors.
         files::create_folder(&self.dir.join("sources"))?;
         files::link_unless_taken(&self.node_folder(node).join("sources"), Path::new("../sources"))?;
         let path = self.node_folder(node).join("config.toml");

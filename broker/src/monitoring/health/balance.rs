@@ -217,7 +217,7 @@ impl Monitoring<'_> {
         ages.new_children(catalogue, self.context.effects().now())
     }
 
-    /// Asks the `leader` of the meta group. One of release 0.1 does not answer.
+    /// Asks the `leader` of the meta group.
     pub(super) async fn balance_concerns(self, leader: Option<NodeId>) -> Option<BalanceConcerns> {
         let asked = self.forwarder().send(leader?, Request::Balance(BalanceRequest::Concerns), Bytes::new());
         let answer = self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()?;

@@ -1,15 +1,18 @@
 //! What a node reports about itself. It reads only memory, so a broken disk does not delay it.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::ops::Range;
 
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_messages::protocol::{
-    CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitUse, NextStep, NodeReport, ReplicaReport,
+    CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitScope, LimitUse, NextStep, NodeReport,
+    ReplicaReport, StalledTask,
 };
-use tidelog_node::runtime::{ApplyHangs, NodeHandle};
+use tidelog_node::runtime::{ApplyHangs, NodeHandle, Stall};
 use tidelog_state::access::{ACLS_MAX, USERS_MAX};
 use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX};
+use tidelog_state::cluster::events::quoted;
 use tidelog_state::groups::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerState};
 use tidelog_state::machine::{COORDINATOR_BYTES_MAX, Catalogue};
 use tidelog_state::transactions::{PARTS_MAX, TransactionState};
@@ -17,7 +20,6 @@ use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
-use super::limit_kinds::{share, stale_keys, stall};
 use crate::cluster::views::group_info;
 use crate::fairness::{InUse, Limit};
 use crate::monitoring::Monitoring;
@@ -56,6 +58,8 @@ impl Monitoring<'_> {
             certificates: self.certificates(),
             archive: handle.archive_report(),
             limits: self.limits_in_use(handle, &led),
+            stalled: handle.watchdog().stalls().iter().map(stalled_task).collect(),
+            stale_keys: self.access().tokens().and_then(|tokens| tokens.stale_keys()),
         }
     }
 
@@ -88,9 +92,11 @@ impl Monitoring<'_> {
         let own = self.context.budgets().limits.lock();
         let of_node = |Limit { what, read, task }: &Limit| {
             let InUse { owner, used, max } = read()?;
-            let what = owner.map_or_else(|| (*what).to_owned(), |owner| share(what, &owner));
-            let what = format!("{what} on node {}", self.context.node());
-            Some(in_use(what, used, max, task))
+            let mut limit = in_use((*what).to_owned(), used, max, task);
+            if let Some(owner) = owner {
+                limit = share_of(&owner, limit);
+            }
+            Some(LimitUse { what: format!("{} on node {}", limit.what, self.context.node()), ..limit })
         };
         let mut all: Vec<_> = own.iter().filter_map(of_node).collect();
         if led.contains(&GroupId::META) {
@@ -109,11 +115,9 @@ impl Monitoring<'_> {
                          to see them first, and add --prefix to keep those of stopped applications."
                     .to_owned(),
             };
-            Some(LimitUse { what: format!("{what} in one raft group"), used: used?, max, next })
+            Some(LimitUse { what: format!("{what} in one raft group"), scope: LimitScope::Common, used: used?, max, next })
         }));
         all.extend(of_transactions(handle, led));
-        all.extend(handle.watchdog().stalls().iter().map(stall));
-        all.extend(self.access().tokens().and_then(|tokens| tokens.stale_keys()).map(stale_keys));
         all
     }
 }
@@ -127,25 +131,25 @@ fn consumer_use(state: &ConsumerState) -> (u64, u64) {
 /// The limits at which the fullest of the `led` groups refuses new transactions. Idle ids do not count, because they make
 /// way.
 fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item = LimitUse> {
-    let limits = |TransactionState { coordinator, participant }: &TransactionState| {
-        let what = "bytes of open transactions in one home";
-        let of_principal = coordinator.busiest().map(|(owner, used, max)| (share(what, &owner), used, max));
-        [
-            Some((what.to_owned(), coordinator.busy_bytes(), COORDINATOR_BYTES_MAX)),
-            of_principal,
-            Some(("open transactions in one raft group".to_owned(), participant.parts().len(), PARTS_MAX)),
-        ]
-    };
-    let mut fullest: [Option<(String, usize, usize)>; 3] = Default::default();
-    for state in led.iter().filter_map(|group| handle.readers().transactions(*group)) {
-        for (fullest, next) in fullest.iter_mut().zip(state.read(limits)) {
-            let all = fullest.take().into_iter().chain(next).filter(|(_, used, _)| *used > 0);
-            *fullest = all.min_by_key(|(_, used, max)| max.saturating_sub(*used));
-        }
-    }
     let task = "Find the application that abandons transactions with `tidelog transaction list`, and lower its \
                 `transaction.timeout.ms`.";
-    fullest.into_iter().flatten().map(move |(what, used, max)| in_use(what, wide(used), wide(max), task))
+    let limit = |what: &str, used: usize, max: usize| in_use(what.to_owned(), wide(used), wide(max), task);
+    let limits = |TransactionState { coordinator, participant }: &TransactionState| {
+        let what = "bytes of open transactions in one home";
+        [
+            Some(limit(what, coordinator.busy_bytes(), COORDINATOR_BYTES_MAX)),
+            coordinator.busiest().map(|(owner, used, max)| share_of(&owner, limit(what, used, max))),
+            Some(limit("open transactions in one raft group", participant.parts().len(), PARTS_MAX)),
+        ]
+    };
+    let mut fullest: [Option<LimitUse>; 3] = Default::default();
+    for state in led.iter().filter_map(|group| handle.readers().transactions(*group)) {
+        for (fullest, next) in fullest.iter_mut().zip(state.read(limits)) {
+            let all = fullest.take().into_iter().chain(next).filter(|limit| limit.used > 0);
+            *fullest = all.min_by_key(|limit| limit.max.saturating_sub(limit.used));
+        }
+    }
+    fullest.into_iter().flatten()
 }
 
 fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {
@@ -166,7 +170,17 @@ fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {
 }
 
 fn in_use(what: String, used: u64, max: u64, task: &str) -> LimitUse {
-    LimitUse { what, used, max, next: NextStep::Person { task: task.to_owned() } }
+    LimitUse { what, scope: LimitScope::Common, used, max, next: NextStep::Person { task: task.to_owned() } }
+}
+
+/// Marks `limit` as the share of one principal.
+fn share_of(owner: &dyn Display, limit: LimitUse) -> LimitUse {
+    let what = format!("{} that {} asks for", limit.what, quoted(&owner.to_string()));
+    LimitUse { what, scope: LimitScope::Principal, ..limit }
+}
+
+pub(super) fn stalled_task(stall: &Stall) -> StalledTask {
+    StalledTask { task: stall.task.to_owned(), error: stall.to_string() }
 }
 
 fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>, hangs: Option<ApplyHangs>) -> ReplicaReport {

@@ -1,8 +1,8 @@
 //! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
 
 use tidelog_messages::protocol::{
-    ArchiveReport, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill, FindingKind, LimitUse,
-    LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
+    ArchiveReport, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill, FindingKind, LimitScope,
+    LimitUse, LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
 };
 use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::cluster::{BalanceChange, NodeRecord, Replication};
@@ -362,8 +362,13 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
         }),
         (FindingKind::LimitNear, |node, bad| {
             let next = NextStep::Person { task: String::new() };
-            node.limits =
-                vec![LimitUse { what: "users".to_owned(), used: either(bad, 90, 89), max: 100, next }];
+            node.limits = vec![LimitUse {
+                what: "users".to_owned(),
+                scope: LimitScope::Common,
+                used: either(bad, 90, 89),
+                max: 100,
+                next,
+            }];
         }),
     ];
     for (kind, change) in cases {
@@ -417,9 +422,9 @@ fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
 #[test]
 fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
     let mut world = World::new(None);
-    let (what, next) =
-        (limit_kinds::share("channels", &"user:eve"), NextStep::Person { task: String::new() });
-    world.node(1).limits = vec![LimitUse { what, used: 9, max: 8, next }];
+    let what = "channels that `user:eve` asks for".to_owned();
+    let next = NextStep::Person { task: String::new() };
+    world.node(1).limits = vec![LimitUse { what, scope: LimitScope::Principal, used: 9, max: 8, next }];
     assert_eq!(world.found(), [(FindingKind::LimitNear, Level::Healthy)]);
 
     let ago = |minutes: i64| TimestampMs(NOW.get() - minutes * 60_000);
@@ -508,10 +513,10 @@ fn stalled_log_writers_use_up_the_loss_budget_and_then_stop_their_groups() {
     use tidelog_node::runtime::{Stall, StallCause};
     let mut world = World::new(None);
     let stall = Stall { task: "log-writer", cause: StallCause::Silent(Duration::from_secs(30)) };
-    world.node(1).limits.push(limit_kinds::stall(&stall));
+    world.node(1).stalled.push(report::stalled_task(&stall));
     assert_eq!(world.found(), [(FindingKind::TaskStalled, Level::Degraded)]);
     assert_eq!(world.judge().0.loss_budget.before_unavailable, Some(0));
-    world.node(2).limits.push(limit_kinds::stall(&stall));
+    world.node(2).stalled.push(report::stalled_task(&stall));
     assert_eq!(world.found(), [(FindingKind::TaskStalled, Level::Unavailable); 2]);
 }
 
@@ -521,7 +526,7 @@ fn a_task_that_fails_degrades_the_cluster_unless_the_batch_of_a_client_is_the_ca
     let mut world = World::new(None);
     for (task, level) in [(BATCH_COMPACTION, Level::Healthy), ("compaction", Level::Degraded)] {
         let cause = StallCause::Failing(Duration::from_secs(120), "refused".to_owned());
-        world.node(1).limits.push(limit_kinds::stall(&Stall { task, cause }));
+        world.node(1).stalled.push(report::stalled_task(&Stall { task, cause }));
         assert_eq!(world.found(), [(FindingKind::TaskStalled, level)]);
     }
 }

@@ -215,7 +215,6 @@ impl Monitoring<'_> {
     pub(super) async fn queue_usage(self, handle: &NodeHandle) -> Arc<Vec<SubscriptionUsage>> {
         let measure = async {
             let (catalogue, mut list) = (handle.catalogue(), Vec::new());
-            // Only a cluster without nodes of release 0.1 can have a subscription.
             if catalogue.share_groups().subscriptions() == 0 {
                 return (list, 0);
             }

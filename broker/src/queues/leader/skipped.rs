@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use tidelog_engine::seeded;
+use tidelog_messages::protocol::Isolation;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
@@ -22,7 +23,6 @@ use crate::error::BrokerError;
 use crate::queues::jobs::Job;
 use crate::queues::pages::Access;
 use crate::queues::pending_state::Now;
-use crate::records::committed::Isolation;
 
 /// Most pages of one check. Then other queues get their turn.
 const PAGES_MAX: usize = 64;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, LetterGaps, QueueAnswer, QueueRequest, Request,
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, Isolation, LetterGaps, QueueAnswer, QueueRequest, Request,
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
@@ -32,7 +32,6 @@ use crate::error::{BrokerError, not_ready};
 use crate::place::log_barrier;
 use crate::queues::WorkQueues;
 use crate::queues::pages::Pages;
-use crate::records::committed::Isolation;
 
 /// The time between two questions about a log, if nothing is unknown.
 const REFRESH: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_messages::protocol::Isolation;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::{DeadLetter, Queue, QueueKey};
 use tidelog_wire::ids::{GroupId, Offset};
@@ -19,7 +20,6 @@ use tokio::sync::Mutex;
 use crate::queues::jobs::Job;
 use crate::queues::pages::Pages;
 use crate::queues::{QueueLocation, WorkQueues};
-use crate::records::committed::Isolation;
 
 /// The shortest and the longest pause between two searches of a node.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));

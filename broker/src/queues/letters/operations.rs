@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, OffsetSpec,
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, Isolation, OffsetSpec,
     QueueAnswer, QueueRequest, Request, Settled,
 };
 use tidelog_state::cluster::events::quoted;
@@ -31,7 +31,6 @@ use crate::place::log_barrier;
 use crate::queues::jobs::{Job, Settling};
 use crate::queues::pages::Pages;
 use crate::queues::{QueueLocation, WorkQueues};
-use crate::records::committed::Isolation;
 
 /// Most dead letters of a list with their reports.
 const REPORTED_MAX: usize = 256;

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::seeded;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
+use tidelog_messages::protocol::{Answer, ErrorCode, Isolation, QueueRequest, Request, Retry};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
@@ -40,7 +40,6 @@ use crate::place;
 use crate::queues::WorkQueues;
 use crate::queues::pages::Pages;
 use crate::queues::settings::{COPIES, DEAD_LETTERS, ShareSettings};
-use crate::records::committed::Isolation;
 
 /// More bytes than a record needs besides its key, value and headers, and twice as many as a header needs besides its own.
 const FRAMING_BYTES: usize = 24;

@@ -64,7 +64,8 @@ impl Records<'_> {
         }
     }
 
-    /// The bounds of the logs that this node can serve now.
+    /// The bounds of the logs that this node can serve now. A request for `only` one log fails unless this node leads
+    /// it, so that it can be routed.
     pub(super) async fn led_bounds(
         self,
         generation: Generation,
@@ -73,24 +74,27 @@ impl Records<'_> {
     ) -> Result<Vec<LogBounds>, BrokerError> {
         let first = only.unwrap_or_default();
         let count = self.readable_partitions(LogId { generation, partition: first })?;
-        let (handle, any_replica) = (self.context.open()?, self.searches_any_replica());
+        let handle = self.context.open()?;
         let (catalogue, mut groups) = (handle.catalogue(), BTreeMap::<GroupId, Vec<LogId>>::new());
         for partition in (first.get()..).take(only.map_or(count, |_| 1)).map(Partition) {
             let log = LogId { generation, partition };
             groups.entry(place::current_group(handle, &catalogue, log)?).or_default().push(log);
         }
-        groups.retain(|group, _| any_replica || self.context.check_leads(handle, *group).is_ok());
+        if only.is_some() {
+            groups.keys().try_for_each(|group| self.context.check_leads(handle, *group))?;
+        }
+        groups.retain(|group, _| self.context.check_leads(handle, *group).is_ok());
         // A reader that waits at the end of the logs scans nothing, but uses the channel.
         handle.note_use(generation);
         let deadline = self.context.effects().after(GROUP_WAIT_MAX);
         let of_group = |(group, logs): (GroupId, Vec<LogId>)| {
             self.context.effects().by(deadline, async move {
-                if confirms || any_replica {
+                if confirms {
                     place::read_barrier(handle, group, GROUP_WAIT_MAX).await.ok()?;
                 }
                 let mut found = Vec::new();
                 for log in logs {
-                    let (reader, _) = self.context.reader(log, any_replica).await.ok()?;
+                    let (reader, _) = self.context.reader(log, false).await.ok()?;
                     place::check_stays(handle, group, log).ok()?;
                     let (start, stable) = (self.start_of(&reader).ok()?, reader.stable_end());
                     found.push(LogBounds { partition: log.partition, start, stable, end: reader.end() });

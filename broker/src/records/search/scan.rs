@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{Scan, ScanItem, Scanned, SearchGap};
+use tidelog_messages::protocol::{Isolation, Scan, ScanItem, Scanned, SearchGap};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
@@ -27,7 +27,6 @@ use crate::effects::{Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
 use crate::fairness::FairPermit;
 use crate::records::Records;
-use crate::records::committed::Isolation;
 use crate::records::fetch::{FetchLimits, Fetched, LogFetch, NoBudget, range_of};
 
 /// Scans that run at once. Each holds one read, and one decompressed batch.
@@ -54,7 +53,7 @@ impl Records<'_> {
         let (log, asked, effects) = (scan.log, scan.offsets.clone(), self.context.effects());
         self.context.check_log(Operation::Read, log)?;
         matcher::check(&scan.filter)?;
-        let local_start = self.context.reader(log, self.searches_any_replica()).await?.0.start();
+        let local_start = self.context.reader(log, false).await?.0.start();
         let rest = Box::pin(self.first_in_time(&scan)).await?..asked.end;
         let turn = self.context.turn(&self.shared.scans, self.context.deadline()).await;
         let mut scanner = Box::new(Scanner {
@@ -101,12 +100,12 @@ impl Records<'_> {
 
     /// The offset before which all records of the scan are known to be too old.
     async fn first_in_time(self, scan: &Scan) -> Result<Offset, BrokerError> {
-        let (Range { start, end }, any_replica) = (scan.offsets.clone(), self.searches_any_replica());
+        let Range { start, end } = scan.offsets;
         let Some(since) = scan.filter.since.filter(|_| scan.is_first) else { return Ok(start) };
-        let (reader, _) = self.context.reader(scan.log, any_replica).await?;
+        let (reader, _) = self.context.reader(scan.log, false).await?;
         let known_end = reader.end();
         let found =
-            self.record_at_time(scan.log, any_replica, since).await?.map_or(known_end, |(offset, _)| offset);
+            self.record_at_time(scan.log, false, since).await?.map_or(known_end, |(offset, _)| offset);
         // The lookup says nothing about removed and damaged records.
         let unknown =
             reader.damage().into_iter().chain(std::iter::once(Offset::ZERO..self.start_of(&reader)?));
@@ -117,13 +116,7 @@ impl Records<'_> {
 
     async fn read_for(self, scan: &Scan, offset: Offset, bytes_max: usize) -> Result<Fetched, BrokerError> {
         let isolation = if scan.filter.uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
-        let fetch = LogFetch {
-            log: scan.log,
-            offset,
-            bytes_max,
-            any_replica: self.searches_any_replica(),
-            isolation,
-        };
+        let fetch = LogFetch { log: scan.log, offset, bytes_max, any_replica: false, isolation };
         let limits = FetchLimits { bytes_min: 1, bytes_max, wait: Duration::ZERO };
         // The limit of scans bounds the memory already.
         let fetched = self.read_logs(&[fetch], limits, &mut NoBudget).await.pop();

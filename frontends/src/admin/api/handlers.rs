@@ -12,8 +12,7 @@ use serde::Serialize;
 use tidelog_broker::{Broker, BrokerError, Isolation};
 use tidelog_messages::access::{Acl, Effect, Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    BalanceRequest, BrowseFrom, Browsed, ConnectionFilter, ConsumerPartitionInfo, DeadLetterAction,
-    DeadLetterInfo, EventsRequest,
+    BalanceRequest, ConnectionFilter, ConsumerPartitionInfo, DeadLetterAction, DeadLetterInfo, EventsRequest,
 };
 use tidelog_messages::quotas::{Entity, Rates};
 use tidelog_operations::reset_offsets::{Reset, ResetTo};
@@ -284,9 +283,9 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
 pub(super) async fn browse(call: Call) -> Answered {
     let asked: requests::RecordsQuery = call.parameters()?;
     let from = match (asked.offset, asked.time) {
-        (Some(offset), None) => BrowseFrom::Offset(offset),
-        (None, Some(time)) => BrowseFrom::Time(time),
-        (None, None) => BrowseFrom::Newest,
+        (Some(offset), None) => operations::PageFrom::Offset(offset),
+        (None, Some(time)) => operations::PageFrom::Time(time),
+        (None, None) => operations::PageFrom::Newest,
         (Some(_), Some(_)) => return Err(Problem::malformed("it has both `offset` and `time`")),
     };
     let query = RecordQuery {
@@ -301,7 +300,7 @@ pub(super) async fn browse(call: Call) -> Answered {
         },
     };
     let (LogId { generation, .. }, page) = operations::browse(&call.caller, &asked.channel, query).await?;
-    let Browsed { records, from, next, log_start, high_watermark } = page;
+    let operations::RecordPage { records, from, next, log_start, high_watermark } = page;
     let records = records.into_iter().map(answers::Record::from).collect();
     Ok(shown(answers::Records { generation, records, from, next, log_start, high_watermark }))
 }

@@ -146,7 +146,8 @@ async fn unreadable_records_are_neither_appended_nor_copied() {
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;
     let chain = served.broker.records().chain_at(log, Offset(0)).await.unwrap();
-    let copy = |after| Request::Copy { log, base: Offset(0), chain, after };
+    let purpose = tidelog_messages::protocol::CopyPurpose::Restore;
+    let copy = |after| Request::Copy { log, base: Offset(0), chain, after, purpose };
     // The attributes say gzip, and the checksum is correct.
     let mut bad = batch_of(&["x"]).to_vec();
     bad[22] = 1;

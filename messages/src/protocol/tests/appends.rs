@@ -1,4 +1,4 @@
-//! The messages that release 0.2 adds for appends over HTTP.
+//! The messages for appends over HTTP.
 
 use tidelog_wire::ids::{Generation, Offset, Partition};
 
@@ -22,7 +22,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_of_forwarded_appends_never_change() {
+fn version_2_bytes_of_forwarded_appends_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-appends.bin").as_slice());
 }

@@ -73,7 +73,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_about_the_balance_never_change() {
+fn version_2_bytes_about_the_balance_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-balance.bin").as_slice());
 }

@@ -40,7 +40,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_about_certificates_never_change() {
+fn version_2_bytes_about_certificates_never_change() {
     let found = frames(&requests(), &answers());
-    assert_eq!(&found[..], include_bytes!("../../../testdata/format-1/protocol-certificates.bin").as_slice());
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-certificates.bin").as_slice());
 }

@@ -1,16 +1,22 @@
-//! The messages that release 0.2 adds for imports and restores.
+//! The messages for imports and restores.
 
 use tidelog_wire::ids::{Chain, Offset};
 
 use super::{LOG, frames};
-use crate::protocol::{AccessRequest, Answer, ArchivedAccess, ErrorReply, Request};
+use crate::protocol::{AccessRequest, Answer, ArchivedAccess, CopyPurpose, ErrorReply, Request};
 use crate::quotas::{Entity, Rates};
 
 pub(super) fn requests() -> Vec<Request> {
     let (entity, rates) =
         (Entity::of_texts(Some("alice"), Some("*")), Rates { produce: Some(1000), consume: None });
     vec![
-        Request::Import { log: LOG, base: Offset(7), chain: Chain(9), after: Some(Chain(5)) },
+        Request::Copy {
+            log: LOG,
+            base: Offset(7),
+            chain: Chain(9),
+            after: Some(Chain(5)),
+            purpose: CopyPurpose::Import,
+        },
         Request::Access(AccessRequest::Restore(Box::new(ArchivedAccess::Quota { entity, rates }))),
     ]
 }
@@ -20,7 +26,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_of_imports_and_restores_never_change() {
+fn version_2_bytes_of_imports_and_restores_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-copies.bin").as_slice());
 }

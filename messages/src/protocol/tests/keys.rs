@@ -60,7 +60,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_of_keys_never_change() {
+fn version_2_bytes_of_keys_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-keys.bin").as_slice());
 }

@@ -1,4 +1,4 @@
-//! The messages that release 0.2 adds for mirrors.
+//! The messages for mirrors.
 
 use tidelog_wire::ids::{ChannelUuid, Offset, TimestampMs};
 
@@ -101,7 +101,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_of_mirrors_never_change() {
+fn version_2_bytes_of_mirrors_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-mirrors.bin").as_slice());
 }

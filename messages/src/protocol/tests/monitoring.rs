@@ -1,4 +1,4 @@
-//! One message of each kind for health, events, usage and browsing, with every field set. They have golden
+//! One message of each kind for health, events and usage, with every field set. They have golden
 //! bytes of their own. Most samples of an enum are its last variant, whose number changes with any insertion.
 
 use tidelog_wire::certificates::CertificatePurpose;
@@ -22,8 +22,6 @@ pub(super) fn requests() -> Vec<Request> {
         UsageRequest::NodeUnread(vec![POSITION]),
         UsageRequest::NodeHistory,
     ];
-    let browse =
-        |from| Request::Browse(BrowseRequest { log: LOG, from, count: 50, search: Some(b"UA".to_vec()) });
     let consumers = [
         ConsumerRequest::CommitOffsets { name: name(), offsets: vec![(LOG, Offset(7))] },
         ConsumerRequest::DeleteEmpty { stored_by: GroupId(2), names: vec![name()] },
@@ -31,7 +29,6 @@ pub(super) fn requests() -> Vec<Request> {
     let mut requests = vec![Request::Events(EventsRequest { after: Some(7), count: 100, wait_ms: 500 })];
     requests.extend(health.map(Request::Health));
     requests.extend(usage.map(Request::Usage));
-    requests.extend([BrowseFrom::Offset(Offset(7)), BrowseFrom::Time(TIME), BrowseFrom::Newest].map(browse));
     requests.extend(consumers.map(Request::Consumers));
     requests
 }
@@ -43,7 +40,6 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         Answer::Health(Box::new(health())),
         Answer::Report(Box::new(report())),
         Answer::Events(EventPage { events: vec![event], dropped: 2, current: true }),
-        Answer::Browsed(browsed()),
     ];
     answers.into_iter().chain(usage().map(Answer::Usage)).map(Ok).collect()
 }
@@ -122,7 +118,15 @@ fn report() -> NodeReport {
             failing: Some((TIME, "E1605".to_owned())),
             drill: Some(Drill { time: TIME, error: Some("E1255".to_owned()), log: Some(LOG) }),
         }),
-        limits: vec![LimitUse { what: "users".to_owned(), used: 9, max: 10, next }],
+        limits: vec![LimitUse {
+            what: "users".to_owned(),
+            scope: LimitScope::Principal,
+            used: 9,
+            max: 10,
+            next,
+        }],
+        stalled: vec![StalledTask { task: "raft".to_owned(), error: "E1270".to_owned() }],
+        stale_keys: Some(StaleKeys { cause: "no answer".to_owned(), has_keys: true }),
     }
 }
 
@@ -175,23 +179,4 @@ fn usage() -> [UsageAnswer; 8] {
         UsageAnswer::NodeUnread(vec![None, Some(Unread { end: Offset(10), records: 3, seconds: Some(4) })]),
         UsageAnswer::NodeHistory { samples: vec![sample], now: TIME },
     ]
-}
-
-fn browsed() -> Browsed {
-    let excerpt = |bytes: &[u8]| Excerpt { bytes: bytes.to_vec(), length: 900 };
-    let record = BrowsedRecord {
-        offset: Offset(7),
-        time: TIME,
-        key: Some(excerpt(b"key")),
-        value: Some(excerpt(b"value")),
-        headers: vec![(excerpt(b"name"), Some(excerpt(b"text")))],
-        header_count: 2,
-    };
-    Browsed {
-        records: vec![record],
-        from: Offset(6),
-        next: Offset(8),
-        log_start: Offset(1),
-        high_watermark: Offset(10),
-    }
 }

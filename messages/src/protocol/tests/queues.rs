@@ -181,7 +181,7 @@ fn usage() -> [UsageAnswer; 2] {
 }
 
 #[test]
-fn version_1_bytes_of_queues_never_change() {
+fn version_2_bytes_of_queues_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-queues.bin").as_slice());
 }

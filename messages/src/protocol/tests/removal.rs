@@ -12,7 +12,7 @@ pub(super) fn requests() -> Vec<Request> {
     let (name, channels, saved) = ("night".to_owned(), Vec::new(), Vec::new());
     let step = BackupStep { name, token: 7, channels, reads_back: true, group: GroupId::META, saved };
     vec![
-        Request::ExpiringBackup { step, keep_ms: 200 },
+        Request::Backup { step, keep_ms: Some(200) },
         Request::Usage(UsageRequest::Starts { channel: "jobs".to_owned() }),
         Request::Usage(UsageRequest::NodeStarts(Generation(3))),
     ]
@@ -30,13 +30,13 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_about_removal_never_change() {
+fn version_2_bytes_about_removal_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-removal.bin").as_slice());
 }
 
 #[test]
-fn version_1_bytes_of_a_confirmation_of_the_time_never_change() {
+fn version_2_bytes_of_a_confirmation_of_the_time_never_change() {
     let request = Request::Health(HealthRequest::ConfirmTime { time: TimestampMs(1_700_000_000_000) });
     let found = frames(&[request], &[]);
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-time.bin").as_slice());

@@ -17,6 +17,7 @@ pub(super) fn requests() -> Vec<Request> {
             min_bytes: 1,
             max_wait_ms: 500,
             any_replica: true,
+            isolation: Isolation::Committed,
         }),
         Request::OffsetAt {
             log: LOG,
@@ -63,16 +64,25 @@ fn channel_requests() -> [Request; 7] {
             reset: vec!["cleanup.policy".to_owned()],
         },
         creation(ChannelStart::Restored(vec![(Offset(7), Chain(9))])),
-        Request::Copy { log: LOG, base: Offset(7), chain: Chain(9), after: Some(Chain(5)) },
+        Request::Copy {
+            log: LOG,
+            base: Offset(7),
+            chain: Chain(9),
+            after: Some(Chain(5)),
+            purpose: CopyPurpose::Restore,
+        },
         Request::Archive,
-        Request::Backup(BackupStep {
-            name: "monday".to_owned(),
-            token: 7,
-            channels: vec!["orders".to_owned()],
-            reads_back: true,
-            group: GroupId(0),
-            saved: vec![(GroupId(1), Term(2), RaftIndex(9))],
-        }),
+        Request::Backup {
+            step: BackupStep {
+                name: "monday".to_owned(),
+                token: 7,
+                channels: vec!["orders".to_owned()],
+                reads_back: true,
+                group: GroupId(0),
+                saved: vec![(GroupId(1), Term(2), RaftIndex(9))],
+            },
+            keep_ms: None,
+        },
     ]
 }
 
@@ -191,6 +201,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         }),
         Ok(Answer::Fetched {
             high_watermark: Offset(10),
+            last_stable_offset: Offset(8),
             log_start: Offset(0),
             next_offset: Offset(10),
             compacted_to: Offset(7),

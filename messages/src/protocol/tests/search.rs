@@ -1,4 +1,4 @@
-//! The messages and tokens of searches, which release 0.2 adds.
+//! The messages and tokens of searches.
 
 use tidelog_wire::ids::{Generation, Incarnation, Offset, Partition, TimestampMs};
 
@@ -49,11 +49,22 @@ pub(super) fn requests() -> Vec<Request> {
         .into()
 }
 
+fn excerpt(bytes: &[u8]) -> Excerpt {
+    Excerpt { bytes: bytes.to_vec(), length: 900 }
+}
+
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let (partition, start, end) = (Partition(1), Offset(3), Offset(9));
     let found = FoundRecord {
         partition,
-        record: BrowsedRecord::default(),
+        record: BrowsedRecord {
+            offset: Offset(7),
+            time: TimestampMs(5),
+            key: Some(excerpt(b"key")),
+            value: Some(excerpt(b"value")),
+            headers: vec![(excerpt(b"name"), Some(excerpt(b"text")))],
+            header_count: 2,
+        },
         key: Some(Decoded::Failed { message: "m".to_owned() }),
         value: Some(Decoded::Json { schema: "s".to_owned(), json: "1".to_owned() }),
     };
@@ -78,7 +89,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 }
 
 #[test]
-fn version_1_bytes_of_searches_never_change() {
+fn version_2_bytes_of_searches_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-search.bin").as_slice());
 }

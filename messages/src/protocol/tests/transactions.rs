@@ -20,21 +20,8 @@ pub(super) fn requests() -> Vec<Request> {
         TransactionRequest::AbortCopied { log: LOG, producer: PRODUCER.id },
         TransactionRequest::Held,
     ];
-    let (log, offset, any_replica) = (LOG, Offset(7), true);
-    let reads = [
-        Request::FetchCommitted(FetchRequest {
-            log,
-            offset,
-            max_bytes: 9,
-            min_bytes: 1,
-            max_wait_ms: 5,
-            any_replica,
-        }),
-        Request::BrowseCommitted(BrowseRequest { log, from: BrowseFrom::Newest, count: 50, search: None }),
-        Request::OffsetAt { log, at: OffsetSpec::Stable, any_replica },
-        Request::Health(HealthRequest::FullVerdict),
-    ];
-    about.map(Request::Transactions).into_iter().chain(reads).collect()
+    let stable = Request::OffsetAt { log: LOG, at: OffsetSpec::Stable, any_replica: true };
+    about.map(Request::Transactions).into_iter().chain([stable]).collect()
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
@@ -65,10 +52,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         TransactionAnswer::Described(Some(Box::new(info))),
         TransactionAnswer::Open(owners.map(open).into()),
     ];
-    let (log_start, next_offset, compacted_to) = (Offset(1), Offset(6), Offset(3));
-    let fetched =
-        Answer::FetchedCommitted { last_stable_offset, high_watermark, log_start, next_offset, compacted_to };
-    about.map(Answer::Transactions).into_iter().chain([fetched]).map(Ok).collect()
+    about.map(Answer::Transactions).map(Ok).into()
 }
 
 #[test]

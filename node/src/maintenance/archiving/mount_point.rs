@@ -4,7 +4,7 @@
 //! 2. Before its first access, a node looks its URL up in a current catalogue. If it is there, the directory must have
 //!    an archive.
 //!
-//! Not here: that check, and the node's own note, which also works during an upgrade from release 0.1 (`tidelog-archive`).
+//! Not here: that check, and the node's own note, which also works under apply version 1 (`tidelog-archive`).
 
 use std::time::Duration;
 

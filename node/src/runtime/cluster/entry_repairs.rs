@@ -5,8 +5,7 @@
 //! 3. Otherwise the next attempt follows after a pause.
 //!
 //! A replica gives up, so that the cluster replaces it, if one of these has held for [`PATIENCE`]:
-//! - The leader of its group confirms a majority without it. That also covers nodes of release 0.1, which do not know
-//!   the request, and a disk that is too full for the repair.
+//! - The leader of its group confirms a majority without it. That also covers a disk that is too full for the repair.
 //! - All other members answer, and cannot help.
 //!
 //! Otherwise it waits without a time limit: a node that is down may have the only intact copy.

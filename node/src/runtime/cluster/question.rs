@@ -55,8 +55,6 @@ encode_enum! {
         0 = Propose(command: MetaCommand),
         /// Report about the sender's replicas, for the groups that you lead. The answer is a list of `LeaderReport`.
         1 = MyReplicas,
-        /// What time is it? The answer is in ms since 1970. Only for nodes of release 0.1, and from them.
-        2 = Time,
         /// Does this replica run on your node?
         3 = Runs(replica: (GroupId, ReplicaId)),
         /// May my halted replica be replaced, according to the group's leader?
@@ -72,7 +70,7 @@ encode_enum! {
         8 = Broker(request: Opaque),
         /// Is your data directory empty? The answer is a `Standing`, or empty if the node cannot say yet.
         9 = Standing(confirms: bool),
-        /// What do you know about the time? The answer is a `TimeReport`. Release 0.1 does not know this question.
+        /// What do you know about the time? The answer is a `TimeReport`.
         10 = TimeReport,
         /// Which replicas would my join give up? The answer is a `Predecessor`, or empty without a catalogue.
         12 = Predecessor,
@@ -82,14 +80,13 @@ encode_enum! {
         14 = IsRetired,
         /// Which groups have records that you cannot read? The answer is a set of groups.
         17 = DamagedGroups,
-        /// Send copies of these raft entries. The answer is `Copies`, or empty if the disk refuses a read. Release 0.1
-        /// does not know this question.
+        /// Send copies of these raft entries. The answer is `Copies`, or empty if the disk refuses a read.
         18 = Copies(request: CopyRequest),
-        /// What is your load? The answer is a `LoadReport`, or empty. Release 0.1 does not know this question.
+        /// What is your load? The answer is a `LoadReport`, or empty.
         19 = Load,
-        /// Which groups do you lead? The answer is `LedGroups`. Release 0.1 does not know this question.
+        /// Which groups do you lead? The answer is `LedGroups`.
         20 = LedGroups,
-        /// Which master keys do you have and need? The answer is a `KeyReport`. Release 0.1 does not know this question.
+        /// Which master keys do you have and need? The answer is a `KeyReport`.
         21 = Keys,
     }
 }

@@ -79,8 +79,7 @@ pub(crate) enum NotRegistered {
     /// No member says whether this node has an old directory.
     #[error(
         "E1174 no member has said whether the cluster needs an older data directory of this node: if a volume is \
-         missing, mount it and restart this node; otherwise start the other nodes, at least one of them with a \
-         release after 0.1"
+         missing, mount it and restart this node; otherwise start the other nodes"
     )]
     Unchecked,
     /// The zone of the node is not declared. The text has the code and the next step.

@@ -25,7 +25,6 @@ use tidelog_engine::seeded;
 use tidelog_engine::storage::bytes_below;
 use tidelog_state::groups::Opaque;
 use tidelog_state::machine::{Catalogue, LogReaders};
-use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
@@ -47,11 +46,9 @@ pub(super) struct Predecessor {
     is_current: bool,
     /// Its replicas. Empty if the join replaces no directory.
     replicas: BTreeMap<GroupId, ReplicaId>,
-    /// The members of release 0.1, which cannot name their damage.
-    outdated: BTreeSet<NodeId>,
 }
 
-encode_struct!(Predecessor { is_current, replicas: map LISTED_MAX, outdated });
+encode_struct!(Predecessor { is_current, replicas: map LISTED_MAX });
 
 /// A data directory that runs with the id of a member, in place of the one that the catalogue lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +81,6 @@ impl NodeHandle {
                 None => needed.insert(group),
             };
         }
-        led.retain(|leader, _| !known.outdated.contains(leader));
         needed.extend(self.without_intact_copy(led).await.ok_or(NotRegistered::Unchecked)?);
         if needed.is_empty() {
             return if known.is_current { Ok(()) } else { Err(NotRegistered::NoLeader) };
@@ -131,12 +127,7 @@ impl NodeHandle {
         let is_current = self.confirm_catalogue(CONFIRM_MAX).await;
         let catalogue = self.catalogue();
         let replicas = would_replace(&catalogue, asking).then(|| catalogue.replicas_at_stake(asking.node));
-        let outdated = catalogue
-            .nodes()
-            .filter(|one| one.apply_version_max == GENESIS_VERSION)
-            .map(|one| one.node)
-            .collect();
-        Some(Predecessor { is_current, replicas: replicas.unwrap_or_default(), outdated })
+        Some(Predecessor { is_current, replicas: replicas.unwrap_or_default() })
     }
 
     /// The members that are connected to this node with another directory than the catalogue lists.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::EventKind;
-use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 
 use super::cluster_time::memory::Memory;
@@ -161,11 +160,7 @@ impl NodeHandle {
     /// Asks the connected nodes for their time.
     async fn ask_time(&self) -> Round {
         let (catalogue, mut nodes) = (self.catalogue(), self.connected_peers());
-        let question = |other: &NodeId| {
-            let is_old =
-                catalogue.node(*other).is_some_and(|known| known.apply_version_max == GENESIS_VERSION);
-            (*other, self.shared.executor.start(self.clone().read_time(*other, is_old)))
-        };
+        let question = |other: &NodeId| (*other, self.shared.executor.start(self.clone().read_time(*other)));
         let (asked, mut readings) = (nodes.iter().map(question).collect::<Vec<_>>(), BTreeMap::new());
         for (other, answer) in asked {
             readings.extend(answer.await.ok().flatten().map(|reading| (other, reading)));
@@ -175,13 +170,9 @@ impl NodeHandle {
         Round { readings, nodes: nodes.len(), is_current: self.is_registered(&catalogue) }
     }
 
-    async fn read_time(self, other: NodeId, is_old: bool) -> Option<Reading> {
+    async fn read_time(self, other: NodeId) -> Option<Reading> {
         let asked = self.shared.time.monotonic();
-        let report = if is_old {
-            TimeReport::of_clock(self.ask(other, Question::Time, ANSWER_MAX).await?)
-        } else {
-            self.ask(other, Question::TimeReport, ANSWER_MAX).await?
-        };
+        let report = self.ask(other, Question::TimeReport, ANSWER_MAX).await?;
         let answered = self.shared.time.monotonic();
         // This process may have been paused while the answer waited.
         (Duration::from_millis(answered.abs_diff(asked)) <= ANSWER_MAX).then_some(Reading {

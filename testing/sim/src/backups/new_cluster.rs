@@ -275,8 +275,9 @@ async fn fetch_all(
             min_bytes: 0,
             max_wait_ms: 0,
             any_replica: false,
+            isolation,
         };
-        let fetched = broker.records().fetch(&request, isolation, &mut Unlimited).await.ok()?;
+        let fetched = broker.records().fetch(&request, &mut Unlimited).await.ok()?;
         for mut batches in fetched.batches {
             while let Some(batch) = AnyBatch::take_first(&mut batches, BatchLimits::CAP).ok()? {
                 let found = if batch.is_control() { Vec::new() } else { records(batch.bytes()) };

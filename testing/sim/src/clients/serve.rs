@@ -213,9 +213,16 @@ async fn fetch(
         Some(offset) => offset,
         None => broker.records().offset_at(log, OffsetSpec::Earliest, true).await?,
     };
-    let request =
-        FetchRequest { log, offset, max_bytes: READ_BYTES, min_bytes: 1, max_wait_ms: 10, any_replica };
-    Ok(Response::Fetched(offset, broker.records().fetch(&request, isolation, &mut Unlimited).await?))
+    let request = FetchRequest {
+        log,
+        offset,
+        max_bytes: READ_BYTES,
+        min_bytes: 1,
+        max_wait_ms: 10,
+        any_replica,
+        isolation,
+    };
+    Ok(Response::Fetched(offset, broker.records().fetch(&request, &mut Unlimited).await?))
 }
 
 async fn of_group(

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 
 use tidelog_node::runtime::{Executor, NodeHandle};
 use tidelog_state::logs::EXPIRY_MS;
-use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
 use tidelog_wire::lengths::narrow;
 
@@ -80,12 +79,7 @@ fn is_certain(handle: &NodeHandle) -> bool {
 
 /// Whether a node would notice a jump, and tell the others.
 fn knows_time(state: &SimNode) -> bool {
-    let is_new = |node: &NodeId, handle: &NodeHandle| {
-        handle.catalogue().node(*node).is_some_and(|known| known.apply_version_max > GENESIS_VERSION)
-    };
-    state.handle().is_some_and(|handle| {
-        is_certain(handle) && handle.catalogue().members().all(|(node, _)| is_new(&node, handle))
-    })
+    state.handle().is_some_and(is_certain)
 }
 
 impl World {

@@ -156,9 +156,16 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
         }
         cluster.pause(continues - cluster.now() - Duration::from_millis(10)).await;
         let offset = Offset(199);
-        let request =
-            FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
-        let fetched = broker.records().fetch(&request, Isolation::Uncommitted, &mut Unlimited).await;
+        let request = FetchRequest {
+            log,
+            offset,
+            max_bytes: 1_000,
+            min_bytes: 1,
+            max_wait_ms: 0,
+            any_replica: false,
+            isolation: Isolation::Uncommitted,
+        };
+        let fetched = broker.records().fetch(&request, &mut Unlimited).await;
         assert!(matches!(fetched, Ok(_) | Err(BrokerError::Propose(_))), "{fetched:?}");
         assert_eq!(cluster.node(1).reader(log).unwrap().end(), Offset(200), "it has waited for the snapshot");
     });
@@ -304,10 +311,17 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
         let broker = cluster.broker(1);
         let (log, offset) =
             (broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
-        let request =
-            FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
+        let request = FetchRequest {
+            log,
+            offset,
+            max_bytes: 1_000,
+            min_bytes: 1,
+            max_wait_ms: 0,
+            any_replica: false,
+            isolation: Isolation::Uncommitted,
+        };
         let mut budget = Trimming { broker: Arc::clone(&broker), log, has_refused: false };
-        let fetched = broker.records().fetch(&request, Isolation::Uncommitted, &mut budget).await;
+        let fetched = broker.records().fetch(&request, &mut budget).await;
         assert_eq!(
             fetched,
             Err(BrokerError::OffsetOutOfRange { log, asked: offset, start: Offset(2), end: Offset(3) })
@@ -334,11 +348,11 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
             min_bytes: 1,
             max_wait_ms: 0,
             any_replica: true,
+            isolation: Isolation::Uncommitted,
         };
         // Some operations of the simulated store fail, and their fetches with them.
         for _ in 0..8 {
-            let error =
-                broker.records().fetch(&request, Isolation::Uncommitted, &mut Unlimited).await.unwrap_err();
+            let error = broker.records().fetch(&request, &mut Unlimited).await.unwrap_err();
             assert!(matches!(error, BrokerError::NotReady { .. } | BrokerError::Propose(_)), "{error}");
         }
     });

@@ -4,7 +4,7 @@ use tidelog_archive::Objects as _;
 use tidelog_broker::{Broker, BrokerError};
 use tidelog_engine::encryption::SystemEntropy;
 use tidelog_messages::access::{Acl, Operation, Principal};
-use tidelog_messages::protocol::{AccessRequest, CopyKeysRequest, Request};
+use tidelog_messages::protocol::{AccessRequest, CopyKeysRequest, CopyPurpose, Request};
 use tidelog_operations::{backup, keys};
 use tidelog_sim::keys::{master_id, master_keys};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
@@ -116,7 +116,8 @@ fn only_an_administrator_has_foreign_ciphertext_decrypted() {
         let plain = AnyBatch::parse(marked_batch(7), BatchLimits::CAP).unwrap();
         let stolen = masters.open(&key).unwrap().encrypt_computed(&plain).into_bytes();
         let chain = thief.records().chain_at(log, Offset(3)).await.unwrap();
-        let copy = Request::Copy { log, base: Offset(3), chain, after: None };
+        let purpose = CopyPurpose::Restore;
+        let copy = Request::Copy { log, base: Offset(3), chain, after: None, purpose };
         let adopt = Request::CopyKeys(CopyKeysRequest::Adopt { generation: log.generation, keys: vec![key] });
 
         assert!(matches!(thief.answer(adopt.clone()).await, Err(BrokerError::Denied { .. })));

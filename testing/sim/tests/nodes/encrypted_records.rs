@@ -40,10 +40,17 @@ impl Cluster {
     /// The offsets of the records in one fetch from node 2.
     async fn fetch_offsets(&self, log: LogId, offset: u64) -> Result<Vec<u64>, BrokerError> {
         let (offset, broker) = (Offset(offset), self.broker(2));
-        let request =
-            FetchRequest { log, offset, max_bytes: 1 << 20, min_bytes: 1, max_wait_ms: 0, any_replica: true };
+        let request = FetchRequest {
+            log,
+            offset,
+            max_bytes: 1 << 20,
+            min_bytes: 1,
+            max_wait_ms: 0,
+            any_replica: true,
+            isolation: Isolation::Committed,
+        };
         broker.records().catch_up(log).await?;
-        let batches = broker.records().fetch(&request, Isolation::Committed, &mut NoBudget).await?.batches;
+        let batches = broker.records().fetch(&request, &mut NoBudget).await?.batches;
         let records = |bytes| Records::of(AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()).unwrap();
         Ok(batches.into_iter().flat_map(records).map(|record| record.unwrap().offset.get()).collect())
     }

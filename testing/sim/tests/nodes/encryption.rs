@@ -254,7 +254,7 @@ impl Cluster {
 /// The machines that stop lead the meta group and the log.
 fn crash_at_each_step(change: Change, is_all: bool) {
     // The small size crashes one node and all nodes at different steps.
-    let one_in = sized(if is_all { 13 } else { 11 }, 1);
+    let one_in = sized(if is_all { 19 } else { 17 }, 1);
     for node in [0, 1] {
         let crashes = |steps: &u64| {
             let (round, mut has_crashed) = (Round { change, node, steps: *steps, is_all }, false);

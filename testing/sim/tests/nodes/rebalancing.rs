@@ -84,7 +84,7 @@ fn a_forgotten_pause_is_named_and_the_moves_after_it_raise_no_alarm() {
         while plan(cluster).await.state != BalanceState::Balanced {
             for _ in 0..20 {
                 let verdict =
-                    cluster.broker(1).answer(Request::Health(protocol::HealthRequest::FullVerdict)).await;
+                    cluster.broker(1).answer(Request::Health(protocol::HealthRequest::Verdict)).await;
                 let Ok(Answer::Health(health)) = verdict else { panic!("{verdict:?}") };
                 assert_eq!(health.level, Level::Healthy, "{:#?}", health.findings);
                 cluster.pause(Duration::from_millis(50)).await;

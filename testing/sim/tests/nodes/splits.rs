@@ -134,8 +134,9 @@ async fn fetch(broker: &Broker, log: LogId, max_wait_ms: u32) -> Result<Fetched,
         min_bytes: 1,
         max_wait_ms,
         any_replica: false,
+        isolation: Isolation::Committed,
     };
-    broker.records().fetch(&request, Isolation::Committed, &mut Unlimited).await
+    broker.records().fetch(&request, &mut Unlimited).await
 }
 
 /// The last stable offset of a log, and its number of committed batches.

@@ -15,7 +15,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
-use tidelog_client::{ChannelInfo, Client, ClientError, ErrorReply};
+use tidelog_client::{ChannelInfo, Client, ClientError};
 use tidelog_messages::protocol::OffsetSpec;
 use tidelog_operations::concurrently::each;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
@@ -217,11 +217,7 @@ async fn purge_log(
     log: LogId,
     Range { start, end }: Range<Offset>,
 ) -> Result<PurgedPartition, ClientError> {
-    let to = match client.offset_at(channel, log, OffsetSpec::Stable).await {
-        // Release 0.1 has no transactions.
-        Err(error) if error.reply().is_some_and(ErrorReply::is_undecodable) => end,
-        stable => stable?.min(end),
-    };
+    let to = client.offset_at(channel, log, OffsetSpec::Stable).await?.min(end);
     let log_start = if to > start { client.trim(channel, log, to).await? } else { start };
     Ok(PurgedPartition { partition: log.partition, log_start, kept: between(log_start, end) })
 }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::json;
 use tidelog_client::{
-    Balance, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, Client, ClientError, NodeLoad,
-    PlannedMove,
+    BalancePlan, BalanceRequest, BalanceSettings, BalanceState, Client, ClientError, NodeLoad, PlannedMove,
 };
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::time::Instant;
@@ -42,9 +41,6 @@ pub(super) async fn run(asked: &Rebalance, client: &Client, output: &Output) -> 
                 Some(&format!("the plan is unknown: {error}")),
             );
             return if asked.wait { Err(error.into()) } else { Ok(()) };
-        }
-        Err(ClientError::Refused { reply, .. }) if reply.is_undecodable() && !asked.wait => {
-            return of_first_release(asked.dry_run, client, output).await;
         }
         Err(error) => return Err(error.into()),
     };
@@ -213,18 +209,4 @@ fn move_row(step: &PlannedMove) -> Vec<String> {
         (true, done) => format!("{} copied", HumanBytes(done)),
     };
     row(&[&step.text, &or_unknown(step.bytes.map(HumanBytes)), &state])
-}
-
-/// A node of release 0.1 knows no loads, and only lists its steps.
-async fn of_first_release(dry_run: bool, client: &Client, output: &Output) -> Result<()> {
-    let Balance { replicas, leaders } = client.rebalance(dry_run).await?;
-    let steps = [replicas.as_slice(), &leaders].concat().join("\n");
-    let text = if steps.is_empty() {
-        "no change is planned".to_owned()
-    } else {
-        format!("planned changes:\n{steps}")
-    };
-    let json = json!({ "dry_run": dry_run, "replicas": replicas, "leaders": leaders });
-    output.show_with_warning(&text, json, Some("the loads are unknown, because a node runs release 0.1"));
-    Ok(())
 }

@@ -3,7 +3,7 @@
 //! Only the nodes know the registry. So the command searches the offsets of a chunk if one of its records may name a
 //! schema. A failure costs only the JSON: the record is printed raw, with the reason.
 
-use tidelog_client::{Client, ClientError, Record};
+use tidelog_client::{Client, Record};
 use tidelog_messages::protocol::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchStart,
 };
@@ -56,8 +56,6 @@ async fn decode(client: &Client, uncommitted: bool, chunk: &mut Chunk) -> bool {
         let page = match client.search(&mut search).await {
             Ok(page) if page.has_schemas => page,
             Ok(_) => return false,
-            // Release 0.1 knows no searches.
-            Err(ClientError::Refused { reply, .. }) if reply.is_undecodable() => return false,
             Err(error) => break error.to_string(),
         };
         next = page.position.offsets().next().map_or(next, |(_, next)| next);

@@ -8,7 +8,6 @@ use tidelog_client::{Client, ConsumerGroupInfo, QueueInfo, ShareGroupInfo};
 use tidelog_operations::OperationError;
 use tidelog_operations::concurrently::each;
 
-use super::queues;
 use crate::confirm::{self, Consent, fact};
 use crate::error::{CliError, Result};
 use crate::output::{Output, printable};
@@ -22,7 +21,7 @@ const NAMED_MAX: usize = 20;
 pub(super) async fn one(client: &Client, name: String, consent: Consent, output: &Output) -> Result<()> {
     // The deletion of a missing group succeeds, so that the client can repeat it.
     let Some(group) = client.consumer_group(&name).await? else {
-        let Some(group) = queues::find(client, &name).await? else {
+        let Some(group) = client.share_group(&name).await? else {
             return Err(OperationError::NoGroup { name }.into());
         };
         if consent.is_needed() {

@@ -15,7 +15,7 @@ use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
 
 pub(super) async fn describe(client: &Client, name: String, output: &Output) -> Result<()> {
     let Some(group) = client.consumer_group(&name).await? else {
-        let Some(group) = queues::find(client, &name).await? else {
+        let Some(group) = client.share_group(&name).await? else {
             return Err(OperationError::NoGroup { name }.into());
         };
         return queues::describe(client, &name, group, output).await;

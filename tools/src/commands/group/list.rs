@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use tidelog_client::{Client, ConsumerGroupSummary, ErrorCode, GroupLag, GroupLags, ShareGroupSummary};
 use tidelog_messages::protocol::{QueueTotals, QueueUsage};
 
-use super::{behind, queues};
+use super::behind;
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_unknown, row, table};
 
@@ -38,8 +38,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     // A coordinator that has just been missed would delay the list until its timeout.
     let current = if complete { current_groups(client, &measured).await } else { None };
     let wait = if current.is_some() { Duration::MAX } else { SHARE_GROUPS_WAIT };
-    let shared = tokio::time::timeout(wait, client.share_groups()).await;
-    let shared = shared.ok().and_then(|found| queues::or_none(found).ok());
+    let shared = tokio::time::timeout(wait, client.share_groups()).await.ok().and_then(Result::ok);
     let complete = current.is_some() && shared.is_some();
     let groups = current.unwrap_or(measured);
     let lags: BTreeMap<&str, &GroupLag> = lags.iter().map(|lag| (lag.name.as_str(), lag)).collect();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, ErrorReply, QueueInfo, ShareGroupInfo};
+use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
 use tidelog_wire::ids::LogId;
 
 use super::channel_names;
@@ -83,19 +83,6 @@ pub(crate) struct Configure {
     /// A new group gets Kafka's defaults: it starts at the end, does not back off, and has no dead-letter channel.
     #[arg(long)]
     kafka_defaults: bool,
-}
-
-/// The result of a request about share groups. Nodes of release 0.1 cannot decode it, and have no such groups.
-pub(super) fn or_none<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
-    match result {
-        Err(error) if error.reply().is_some_and(ErrorReply::is_undecodable) => Ok(T::default()),
-        result => result,
-    }
-}
-
-/// The share group of this name, if there is one.
-pub(super) async fn find(client: &Client, name: &str) -> Result<Option<ShareGroupInfo>> {
-    Ok(or_none(client.share_group(name).await)?)
 }
 
 pub(super) async fn configure(client: &Client, configure: Configure, output: &Output) -> Result<()> {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use tidelog_messages::protocol::{
-    CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level, LimitUse, NodeReport,
+    CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level, LimitScope, LimitUse,
+    NodeReport,
 };
 use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::draft::{NOTICE, duration, finding, person, run};
 use super::queues::retention_holds;
-use crate::monitoring::health::limit_kinds::LimitKind;
 use crate::monitoring::health::survey::Survey;
 use crate::monitoring::usage::queues::seconds_between;
 
@@ -40,7 +40,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             }
         }
     }
-    found.extend(limits.into_values().filter_map(|(node, limit)| near(node, limit)));
+    found.extend(limits.into_values().map(|(node, limit)| near(node, limit)));
     found
 }
 
@@ -189,19 +189,18 @@ fn unreadable_backup(node: NodeId, drill: &Drill) -> Option<Finding> {
     })
 }
 
-fn near(node: NodeId, limit: &LimitUse) -> Option<Finding> {
-    let level = match LimitKind::of(limit) {
-        LimitKind::Common => Level::Degraded,
-        LimitKind::Share => NOTICE,
-        LimitKind::Stall { .. } | LimitKind::StaleKeys { .. } => return None,
+fn near(node: NodeId, limit: &LimitUse) -> Finding {
+    let LimitUse { what, scope, used, max, next } = limit;
+    let level = match scope {
+        LimitScope::Common => Level::Degraded,
+        LimitScope::Principal => NOTICE,
     };
-    let LimitUse { what, used, max, next } = limit;
     let state = if used >= max { "reached" } else { "nearly reached" };
     let summary = format!("the limit of {what} is {state}: {used} of {max}");
     let risk = "This loses no record. At the limit, the cluster refuses new ones of these.";
-    Some(Finding {
+    Finding {
         nodes: vec![node],
         evidence: vec![format!("node {node} counts {used}, and the limit is {max}")],
         ..finding(FindingKind::LimitNear, level, summary, risk, next.clone())
-    })
+    }
 }

@@ -5,7 +5,6 @@ use tidelog_node::runtime::BATCH_COMPACTION;
 use tidelog_wire::ids::NodeId;
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
-use crate::monitoring::health::limit_kinds::LimitKind;
 use crate::monitoring::health::survey::Survey;
 
 /// Without one of these threads, a node stores no raft entry.
@@ -17,19 +16,11 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 
 /// Whether the node can still count for the majority of a new entry.
 pub(super) fn stores_entries(report: &NodeReport) -> bool {
-    stalls(report).all(|(task, _)| !FOR_APPENDS.contains(&task))
-}
-
-/// The name and the error of each stalled task.
-fn stalls(report: &NodeReport) -> impl Iterator<Item = (&str, &str)> {
-    report.limits.iter().filter_map(|limit| match LimitKind::of(limit) {
-        LimitKind::Stall { task, error } => Some((task, error)),
-        LimitKind::Common | LimitKind::Share | LimitKind::StaleKeys { .. } => None,
-    })
+    report.stalled.iter().all(|stalled| !FOR_APPENDS.contains(&stalled.task.as_str()))
 }
 
 fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
-    stalls(report).next()?;
+    report.stalled.first()?;
     let stores = |node: &&NodeId| survey.reports.get(*node).is_some_and(stores_entries);
     let is_stopped = |group: &&GroupHealth| {
         !stores_entries(report)
@@ -37,7 +28,7 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             && group.voters.iter().filter(stores).count() * 2 <= group.voters.len()
     };
     let stopped: Vec<_> = survey.groups.iter().filter(is_stopped).map(|group| group.group).collect();
-    let is_of_tenant = stalls(report).all(|(task, _)| task == BATCH_COMPACTION);
+    let is_of_tenant = report.stalled.iter().all(|stalled| stalled.task == BATCH_COMPACTION);
     let (level, risk) = match stopped.is_empty() {
         true if is_of_tenant => {
             (NOTICE, "This loses no record. The partition is not compacted, so it grows.")
@@ -47,7 +38,8 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         }
         false => (Level::Unavailable, "This loses no record, but some raft groups can store nothing new."),
     };
-    let (node, tasks) = (report.node, named("task", stalls(report).map(|(task, _)| format!("`{task}`"))));
+    let node = report.node;
+    let tasks = named("task", report.stalled.iter().map(|stalled| format!("`{}`", stalled.task)));
     let next = person(format!(
         "Remove the cause in the evidence, and check the disks of node {node}. A task then continues by itself. Otherwise \
          save `tidelog doctor --bundle FILE` and restart the node. Keep its data directory."
@@ -56,7 +48,7 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     Some(Finding {
         nodes: vec![node],
         affected: survey.affected(&survey.logs_on(&stopped.into_iter().collect())),
-        evidence: stalls(report).map(|(_, error)| error.to_owned()).take(LISTED_MAX).collect(),
+        evidence: report.stalled.iter().map(|stalled| stalled.error.clone()).take(LISTED_MAX).collect(),
         ..finding(FindingKind::TaskStalled, level, summary, risk, next)
     })
 }

@@ -1,21 +1,18 @@
 //! The finding about nodes that cannot refresh the keys of the OIDC provider.
 
-use tidelog_messages::protocol::{Finding, FindingKind, Level};
+use tidelog_messages::protocol::{Finding, FindingKind, Level, StaleKeys};
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
-use crate::monitoring::health::limit_kinds::LimitKind;
 use crate::monitoring::health::survey::Survey;
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let (mut nodes, mut evidence, mut all_have_keys) = (Vec::new(), Vec::new(), true);
     for report in survey.reports.values() {
-        for limit in &report.limits {
-            let LimitKind::StaleKeys { cause, has_keys } = LimitKind::of(limit) else { continue };
-            let state = if has_keys { "still trusts older keys" } else { "has no key" };
-            evidence.push(format!("node {} {state}: {cause}", report.node));
-            nodes.push(report.node);
-            all_have_keys &= has_keys;
-        }
+        let Some(StaleKeys { cause, has_keys }) = &report.stale_keys else { continue };
+        let state = if *has_keys { "still trusts older keys" } else { "has no key" };
+        evidence.push(format!("node {} {state}: {cause}", report.node));
+        nodes.push(report.node);
+        all_have_keys &= *has_keys;
     }
     if nodes.is_empty() {
         return Vec::new();

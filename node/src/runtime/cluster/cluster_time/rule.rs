@@ -80,8 +80,9 @@ impl Moment {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::runtime) struct TimeReport {
     clock: TimestampMs,
-    /// The time of the cluster if it `is_known`. Otherwise the clock, corrected by the memory.
-    time: TimestampMs,
+    /// The time of the cluster if it `is_known`. Otherwise the clock, corrected by the memory. A guess from other clocks
+    /// would count one of them twice.
+    pub(super) time: TimestampMs,
     is_known: bool,
     memory: Memory,
 }
@@ -89,16 +90,6 @@ pub(in crate::runtime) struct TimeReport {
 encode_struct!(TimeReport { clock, time, is_known, memory });
 
 impl TimeReport {
-    /// What a node of release 0.1 gets as the clock. A guess from other clocks would count one of them twice.
-    pub(in crate::runtime) const fn as_clock(&self) -> TimestampMs {
-        self.time
-    }
-
-    /// The report of a node of release 0.1, which tells only its clock.
-    pub(in crate::runtime) fn of_clock(clock: TimestampMs) -> Self {
-        Self { clock, time: clock, is_known: false, memory: Memory::default() }
-    }
-
     /// Whether the node has just started, and its clock continues an agreed time after a short downtime.
     fn resumes(&self) -> bool {
         let downtime = self.memory.reached.map(|reached| self.clock.0.saturating_sub(reached.0));

@@ -234,7 +234,7 @@ fn a_guess_is_not_passed_on_as_a_clock() {
     nodes.errors[0] = -DAY;
     nodes.restart(0..2, 2 * DAY);
     let report = nodes.running[1].as_ref().unwrap().report(nodes.moment(1));
-    assert_eq!(report.as_clock(), TimestampMs(nodes.now));
+    assert_eq!(report.time, TimestampMs(nodes.now));
 }
 
 /// Neither node can know whose clock is right. The one with the wrong clock never comes back.

@@ -52,7 +52,6 @@ fn invalid_requests_are_refused() {
     for question in [
         Question::Propose(MetaCommand::MintProducer),
         Question::MyReplicas,
-        Question::Time,
         Question::TimeReport,
         Question::LedGroups,
         Question::CatalogueIndex,

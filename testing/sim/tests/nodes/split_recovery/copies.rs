@@ -35,7 +35,10 @@ impl protocol::Cluster for Gate {
 
     fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, RequestError> {
         Box::pin(async move {
-            let counts = matches!(request, Request::Barrier { group, .. } | Request::Backup(BackupStep { group, .. }) if group <= PARENT);
+            let counts = matches!(
+                request,
+                Request::Barrier { group, .. } | Request::Backup { step: BackupStep { group, .. }, .. } if group <= PARENT
+            );
             if counts && !self.asked.lock().unwrap().contains(&request) {
                 self.asked.lock().unwrap().push(request.clone());
             }
