@@ -13,8 +13,8 @@ use crate::gate::{self, Lane, Stage, Step};
 use crate::programs::{Failure, Result, Workspace};
 use crate::steps::GATE_TEST_SEED;
 
-/// The commit of the last release, 0.1.0.
-const LAST_RELEASE: &str = "e5d4be178ffc9f0194f7079d0e165aa9961d4698";
+/// The commit of the last release, 0.2.0.
+const LAST_RELEASE: &str = "046db4345a1f639a9f6f849a5ebdcb0d49507b79";
 
 const PYTHON: &[Package] = &[debian::PYTHON];
 const JAVA: &[Package] = &[debian::PYTHON, debian::JDK];
@@ -55,8 +55,8 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("crates"),
         Step::task("clippy-variants"),
         Step::new("full-tests", format!("test --full --seed {}", GATE_TEST_SEED + seed)),
-        Step::new("simulations", format!("simulation --seeds {}", seeds(500))),
-        Step::new("mirror-simulations", format!("mirror-simulation --seeds {}", seeds(1_000))),
+        Step::new("simulations", format!("simulation --optimized --seeds {}", seeds(500))),
+        Step::new("mirror-simulations", format!("mirror-simulation --optimized --seeds {}", seeds(1_000))),
         Step::task("defects"),
         Step::new("crash-states", "crash-states --quick"),
         Step::new("interleavings", format!("interleavings --iterations 20000 --seed {seed}")),
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn consecutive_seeds_simulate_consecutive_ranges() {
         let line = |seed| selected(&format!("simulations --seed {seed}")).unwrap()[0].command_line();
-        assert_eq!(line(1), "cargo xtask simulation --seeds 1..500");
-        assert_eq!(line(2), "cargo xtask simulation --seeds 501..1000");
+        assert_eq!(line(1), "cargo xtask simulation --optimized --seeds 1..500");
+        assert_eq!(line(2), "cargo xtask simulation --optimized --seeds 501..1000");
     }
 }

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::programs::{Failure, Result, Workspace};
-use crate::steps::TestSize;
+use crate::steps::{Simulator, TestSize};
 
 /// Every task with its options and its purpose, as `--help` prints them. [`system::TASKS`] has further ones.
 const TASKS: &[(&str, &str)] = &[
@@ -54,8 +54,14 @@ const TASKS: &[(&str, &str)] = &[
     ("clippy-variants", "lint a server without seeded defects, that of the demo, one with traces, and more"),
     ("docs", "build the documentation of every crate; a broken link is an error"),
     ("book", "render docs/ with a search, to TARGET/book/index.html"),
-    ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
-    ("mirror-simulation [ARGS]", "simulate two clusters with a mirror, promotion and failover"),
+    (
+        "simulation [--seeds A..B]",
+        "simulate a cluster with injected faults, once for each seed; --optimized for many",
+    ),
+    (
+        "mirror-simulation [ARGS]",
+        "simulate two clusters with a mirror, promotion and failover; --optimized for many seeds",
+    ),
     (
         "crash-states [--quick] [ARGS]",
         "recover from the disk states that a crash can leave; see docs/testing/crash-states.md",
@@ -135,7 +141,9 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
         "interleavings" => steps::interleavings(workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(workspace, &options.finish()),
         "catch-up" | "after-kill" => steps::measure_restart(workspace, name, &options.finish()),
-        "mirror-simulation" => steps::mirror_simulation(workspace, &options.finish()),
+        "mirror-simulation" => {
+            steps::mirror_simulation(workspace, simulator_option(&mut options), &options.finish())
+        }
         "crash-states" => steps::crash_states(workspace, &options.finish()),
         "chaos" => steps::chaos(workspace, &options.finish()),
         "disaster" => steps::disaster(workspace, &options.finish()),
@@ -147,8 +155,9 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
         }
         "simulation" => {
             let seeds: Option<String> = options.opt_value_from_str("--seeds")?;
+            let simulator = simulator_option(&mut options);
             reject_remaining(options)?;
-            steps::simulation(workspace, seeds.as_deref().unwrap_or(steps::GATE_SEEDS))
+            steps::simulation(workspace, simulator, seeds.as_deref().unwrap_or(steps::GATE_SEEDS))
         }
         "fuzz" => {
             let seconds = options.opt_value_from_str("--seconds")?;
@@ -189,6 +198,11 @@ fn task_without_options(name: &str) -> Result<Task> {
 /// Takes the option `--programs DIR`, as an absolute path.
 fn programs_option(options: &mut pico_args::Arguments) -> Result<Option<PathBuf>> {
     Ok(options.opt_value_from_os_str("--programs", |folder| std::path::absolute(folder))?)
+}
+
+/// Takes the option `--optimized`.
+fn simulator_option(options: &mut pico_args::Arguments) -> Simulator {
+    if options.contains("--optimized") { Simulator::Optimized } else { Simulator::Tested }
 }
 
 /// The remaining arguments, if none of them is an option.

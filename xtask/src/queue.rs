@@ -23,6 +23,8 @@ use crate::supervisor::{self, Output, Usage};
 
 /// Tests that run at a time for each processor. Many tests mostly wait for timers and disks.
 const TESTS_PER_CORE: usize = 3;
+/// The harness has ports for only so many clusters at a time.
+const TESTS_AT_A_TIME_MAX: usize = 32;
 /// Rows of the table of the slowest tests.
 const SLOWEST_LISTED: usize = 20;
 /// Most characters of the line that says why a test has failed.
@@ -142,7 +144,7 @@ fn run_all(tests: &[Test], limit: Duration) -> Vec<Outcome> {
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
     let (sender, ended) = sync_channel(1);
     let outcomes = thread::scope(|scope| {
-        for _ in 0..TESTS_PER_CORE * cores() {
+        for _ in 0..TESTS_AT_A_TIME_MAX.min(TESTS_PER_CORE * cores()) {
             let sender = sender.clone();
             scope.spawn(move || std::iter::from_fn(next).try_for_each(|test| sender.send(test.run(limit))));
         }

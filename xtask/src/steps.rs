@@ -14,8 +14,8 @@ use crate::queue::{self, Test};
 use crate::tidy;
 use crate::tree::Tree;
 
-/// Seeds that the gate simulates. The range includes both ends.
-pub(crate) const GATE_SEEDS: &str = "1..25";
+/// Seeds that the gate simulates. The range includes both ends. A test has the first four.
+pub(crate) const GATE_SEEDS: &str = "5..25";
 /// Seconds for which each fuzz target runs, unless the command line names them.
 pub(crate) const FUZZ_SECONDS: u32 = 4;
 /// The seed of the property tests in the gate, so that a commit has the same result everywhere.
@@ -37,6 +37,14 @@ const DEPENDENTS: [&str; 2] = ["fuzz/Cargo.toml", "testing/system/queues/load/Ca
 
 /// Features of our crates that only tests may enable.
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
+
+/// Packages with a feature that only the demo may leave out.
+const SERVER_FEATURES: [(&str, &str); 4] = [
+    ("tidelog-frontends", "cloud"),
+    ("tidelog-frontends", "jemalloc"),
+    ("tidelog-frontends", "schemas"),
+    ("tidelog-tools", "cloud"),
+];
 
 /// Selects the programs of the demo, without cloud stores, schemas and jemalloc. The third package has no code.
 const DEMO: [&str; 4] = [
@@ -90,7 +98,7 @@ pub(crate) fn lock_files(workspace: &Workspace) -> Result<()> {
 }
 
 /// Checks the features of two builds:
-/// - A plain `cargo build` enables none of the [`TEST_FEATURES`]. Cargo unifies the features of the packages that a
+/// - A plain `cargo build` enables the [`SERVER_FEATURES`], and none of the [`TEST_FEATURES`]. Cargo unifies the features of the packages that a
 ///   command selects, and the simulator enables `defects`. The default members leave it out. Packages are built from
 ///   them, and `cargo install` selects one of them.
 /// - Each dependency of the demo has the same features in the tests.
@@ -100,8 +108,12 @@ pub(crate) fn features(workspace: &Workspace) -> Result<()> {
     let tests = packages(workspace, "normal,build,dev", &["--workspace"])?;
     let for_tests = server.iter().filter(|line| has_test_feature(line));
     let compiled_twice = demo.difference(&tests).filter(|line| !line.starts_with("tidelog-"));
+    let lacking = SERVER_FEATURES.iter().filter(|&&(package, feature)| {
+        !server.iter().any(|line| line.starts_with(package) && has_feature(line, feature))
+    });
     let findings: Vec<String> = for_tests
         .map(|line| format!("a server would have a feature for tests: {line}"))
+        .chain(lacking.map(|(package, feature)| format!("{package} would lack the feature {feature}")))
         .chain(compiled_twice.map(|line| {
             format!("the tests need other features than the demo; add them in xtask/features: {line}")
         }))
@@ -121,7 +133,11 @@ fn packages(workspace: &Workspace, edges: &str, selection: &[&str]) -> Result<BT
 
 /// `line` has a package, and then its features.
 fn has_test_feature(line: &str) -> bool {
-    line.starts_with("tidelog-") && line.split([' ', ',']).any(|word| TEST_FEATURES.contains(&word))
+    line.starts_with("tidelog-") && TEST_FEATURES.iter().any(|feature| has_feature(line, feature))
+}
+
+fn has_feature(line: &str, feature: &str) -> bool {
+    line.split([' ', ',']).any(|word| word == feature)
 }
 
 pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {
@@ -254,14 +270,41 @@ fn built(workspace: &Workspace, name: &str) -> Result<Program> {
     Ok(Program::new(workspace.target.join("debug").join(name)))
 }
 
+/// The build of a simulator.
+#[derive(Clone, Copy)]
+pub(crate) enum Simulator {
+    /// That of the tests, for a few seeds.
+    Tested,
+    /// The profile `simulation`. It takes minutes to compile, and is for hundreds of seeds.
+    Optimized,
+}
+
+impl Simulator {
+    /// Builds the simulator `name`.
+    fn built(self, workspace: &Workspace, name: &str) -> Result<Program> {
+        match self {
+            Self::Tested => built(workspace, name),
+            Self::Optimized => {
+                let packages = ["--package=tidelog-sim", "--package=tidelog-sim-mirror"];
+                workspace.run(&cargo(["build", "--locked", "--profile=simulation"]).arguments(packages))?;
+                Ok(Program::new(workspace.target.join("simulation").join(name)))
+            }
+        }
+    }
+}
+
 /// Simulates a cluster once for each of `seeds`.
-pub(crate) fn simulation(workspace: &Workspace, seeds: &str) -> Result<()> {
-    workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--seeds", seeds]))
+pub(crate) fn simulation(workspace: &Workspace, simulator: Simulator, seeds: &str) -> Result<()> {
+    workspace.run(&simulator.built(workspace, "tidelog-sim")?.arguments(["--seeds", seeds]))
 }
 
 /// Simulates two clusters with a mirror.
-pub(crate) fn mirror_simulation(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
-    workspace.run(&built(workspace, "tidelog-sim-mirror")?.arguments(arguments))
+pub(crate) fn mirror_simulation(
+    workspace: &Workspace,
+    simulator: Simulator,
+    arguments: &[OsString],
+) -> Result<()> {
+    workspace.run(&simulator.built(workspace, "tidelog-sim-mirror")?.arguments(arguments))
 }
 
 /// Recovers from the disk states that a crash can leave.
@@ -271,8 +314,9 @@ pub(crate) fn crash_states(workspace: &Workspace, arguments: &[OsString]) -> Res
 
 /// Switches on one seeded defect at a time, until the simulation detects it. Tests catch the others.
 pub(crate) fn defects(workspace: &Workspace) -> Result<()> {
-    let of_one_cluster = workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--defects"]));
-    of_one_cluster.and(mirror_simulation(workspace, &["--defects".into()]))
+    let of_one_cluster =
+        workspace.run(&Simulator::Optimized.built(workspace, "tidelog-sim")?.arguments(["--defects"]));
+    of_one_cluster.and(mirror_simulation(workspace, Simulator::Optimized, &["--defects".into()]))
 }
 
 /// Runs the engine's soak test on files below the target directory.
@@ -314,9 +358,9 @@ pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> 
             "The first build compiles about 300 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
         );
     }
-    // The demo is usually a first build, and the data for incremental builds would make it longer.
-    workspace
-        .run(&cargo(["build", "--locked", "--bins"]).arguments(DEMO).variable("CARGO_INCREMENTAL", "0"))?;
+    // The demo is usually a first build. Line tables and the data for incremental builds would make it longer.
+    let build = cargo(["build", "--locked", "--bins"]).arguments(DEMO);
+    workspace.run(&build.variable("CARGO_INCREMENTAL", "0").variable("CARGO_PROFILE_DEV_DEBUG", "false"))?;
     workspace
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
 }

@@ -5,12 +5,14 @@
 //! each step of the gate runs below a supervisor, which is a second process of `xtask`:
 //!
 //! 1. It becomes a subreaper (`PR_SET_CHILD_SUBREAPER`), so it adopts every orphan below it.
-//! 2. It reaps processes until the program has ended. At the time limit, it kills the program.
+//! 2. It reaps processes until the program has ended. It kills the program at the time limit, or when
+//!    its own parent is gone. It has a process group of its own, so Ctrl-C ends only that parent.
 //! 3. It kills and reaps the processes that remain.
 //! 4. It prints their processor time as its last line, and exits as the program did.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
@@ -66,7 +68,9 @@ pub(crate) fn run(program: &Program, folder: &Path, limit: Duration, output: Out
 fn collect(supervisor: &Program, folder: &Path, shown: Output) -> io::Result<(ExitStatus, String, Duration)> {
     let (reader, writer) = io::pipe()?;
     let mut command = supervisor.command(Some(folder));
-    let mut child = command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    // The supervisor takes the end of its input for the end of this process.
+    command.process_group(0).stdin(Stdio::piped());
+    let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
     // The command holds the pipe open.
     drop(command);
 
@@ -93,7 +97,7 @@ pub(crate) fn supervise(arguments: &[OsString]) -> Result<ExitCode> {
     let [seconds, name, arguments @ ..] = arguments else { return Err(usage()) };
     let seconds = seconds.to_str().and_then(|seconds| seconds.parse().ok()).ok_or_else(usage)?;
     let mut command = std::process::Command::new(name);
-    command.args(arguments);
+    command.args(arguments).stdin(Stdio::null());
     let status = run_to_end(&mut command, Duration::from_secs(seconds));
     let status = status.map_err(|source| Program::new(name).not_started(source))?;
 
@@ -110,6 +114,7 @@ fn run_to_end(command: &mut std::process::Command, limit: Duration) -> io::Resul
     set_child_subreaper(Some(getpid()))?;
     let program = Pid::from_child(&command.spawn()?);
     std::thread::spawn(move || kill_after(limit));
+    std::thread::spawn(kill_at_end_of_input);
     let status = loop {
         if let Some((ended, status)) = wait(WaitOptions::empty())?
             && ended == program
@@ -117,11 +122,9 @@ fn run_to_end(command: &mut std::process::Command, limit: Duration) -> io::Resul
             break status;
         }
     };
-    // The children of a killed process become ours. `wait` fails when no child is left.
-    while wait(WaitOptions::NOHANG).is_ok() {
-        if kill_children() > 0 {
-            wait(WaitOptions::empty())?;
-        }
+    // The children of a killed process become ours. `wait` fails at once if there is no child, which saves the search.
+    while wait(WaitOptions::NOHANG).is_ok() && kill_children() > 0 {
+        wait(WaitOptions::empty())?;
     }
     Ok(status)
 }
@@ -129,7 +132,13 @@ fn run_to_end(command: &mut std::process::Command, limit: Duration) -> io::Resul
 #[expect(clippy::disallowed_methods, reason = "the time limit of a real process")]
 fn kill_after(limit: Duration) {
     std::thread::sleep(limit);
-    println!("\nno end within {} s", limit.as_secs());
+    // Without a reader, `println!` would panic, and the program would stay.
+    writeln!(io::stdout(), "\nno end within {} s", limit.as_secs()).unwrap_or_default();
+    kill_children();
+}
+
+fn kill_at_end_of_input() {
+    io::copy(&mut io::stdin(), &mut io::sink()).unwrap_or_default();
     kill_children();
 }
 

@@ -2,13 +2,29 @@
 #![cfg(test)]
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
-/// Runs a shell script below the supervisor. Returns its exit code and its standard output.
+/// Starts a shell script below the supervisor.
+fn start(limit_seconds: &str, script: &str) -> Child {
+    let mut supervisor = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    supervisor.args(["supervise", limit_seconds, "sh", "-c", script]);
+    supervisor.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+}
+
+/// Returns the exit code and the standard output of the supervisor.
 fn supervised(limit_seconds: &str, script: &str) -> (Option<i32>, String) {
-    let arguments = ["supervise", limit_seconds, "sh", "-c", script];
-    let ended = Command::new(env!("CARGO_BIN_EXE_xtask")).args(arguments).output().unwrap();
+    let mut supervisor = start(limit_seconds, script);
+    let _open_input = supervisor.stdin.take();
+    let ended = supervisor.wait_with_output().unwrap();
     (ended.status.code(), String::from_utf8(ended.stdout).unwrap())
+}
+
+/// After Ctrl-C, the nodes of the running tests would stay.
+#[test]
+fn the_program_is_killed_when_the_parent_of_the_supervisor_is_gone() {
+    // Waiting closes the input, as the end of the parent does.
+    let ended = start("600", "sleep 300").wait_with_output().unwrap();
+    assert_eq!(ended.status.code(), Some(1));
 }
 
 #[test]

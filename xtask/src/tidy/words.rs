@@ -23,8 +23,9 @@ const PRIVATE_PATHS: [&str; 5] = [
     concat!("/tmp/", "bash"),
 ];
 /// Calls that sleep. A test waits with `eventually` instead.
-const SLEEPS: [&str; 3] =
-    [concat!("thread::sl", "eep("), concat!("time::sl", "eep("), concat!("effects().sl", "eep(")];
+const SLEEPS: [&str; 2] = [concat!("thread::sl", "eep("), concat!("time::sl", "eep(")];
+/// The sleep of a broker. In the simulator it takes no real time.
+const BROKER_SLEEP: &str = concat!("effects().sl", "eep(");
 /// In a loop, this call takes the processor from what the test waits for.
 const YIELD: &str = concat!("yield_", "now()");
 /// Paths that only serve tests, although their names do not say so.
@@ -60,8 +61,10 @@ pub(super) fn tests(tree: &Tree, report: &mut Report) {
             if content.starts_with(concat!("#[ig", "nore")) {
                 report.add(path, line, "a test is ignored, so no check runs it");
             }
+            let sleeps = SLEEPS.iter().any(|sleep| content.contains(sleep))
+                || (content.contains(BROKER_SLEEP) && !path.starts_with("testing/sim/"));
             // Inline tests may sleep, because many of them pause the clock.
-            if is_test_file && SLEEPS.iter().any(|sleep| content.contains(sleep)) {
+            if is_test_file && sleeps {
                 report.add(path, line, "a test sleeps; wait for a condition with `eventually`");
             }
             if line > product_lines
