@@ -111,7 +111,8 @@ fn a_master_key_stays_until_a_node_that_missed_the_rotation_is_back() {
 /// Regression: a node that had not checked its files yet was said to need the key.
 #[test]
 fn a_retirement_waits_for_a_node_that_has_just_started() {
-    Cluster::new(1).with_keys().play(async |cluster| {
+    // An answer that is late by seconds would count as none.
+    Cluster::new(1).with_ordered_messages().with_keys().play(async |cluster| {
         let (group, _) = cluster.begin_encrypted().await;
         cluster.rotate_keys(1).await;
         cluster.settle(group).await;

@@ -79,7 +79,7 @@ fn a_cluster_with_slow_disks_replaces_a_dead_leader() {
 /// step down.
 #[test]
 fn starved_nodes_keep_their_leaders_and_replace_a_dead_one() {
-    for seed in 1..=tidelog_testkit::sized(1, 5) {
+    for seed in 1..=sized(1, 5) {
         Cluster::new(seed).with_ordered_messages().play(async |cluster| {
             let (group, log) = cluster.begin().await;
             cluster.settle(group).await;
