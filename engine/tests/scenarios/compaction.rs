@@ -11,6 +11,7 @@ use tidelog_engine::log::{AppendStamp, LogReader, LogWriter, ReadError};
 use tidelog_engine::offline;
 use tidelog_engine::replica::{Engine, LogState};
 use tidelog_engine::storage::sim_disk::{Call, Crash, Failure, Fault, Lasting, Operation, SimDisk, Written};
+use tidelog_testkit::sized;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
@@ -345,7 +346,7 @@ fn a_crash_at_any_point_leaves_whole_segments() {
             again.compact(goal, KEYS_MAX, 1 << 20);
             assert_eq!(again.files(), expected, "point {points}, {crash:?}");
         }
-        points += 1;
+        points += sized(3, 1);
     }
     assert!(points > 40, "{points} points");
 }
@@ -363,9 +364,13 @@ fn a_fault_at_any_call_leaves_whole_segments() {
     let (calls, expected) = (undisturbed.disk.calls(), undisturbed.files());
     let mut done: BTreeMap<(Operation, PathBuf), u32> = BTreeMap::new();
     let mut failures = 0;
-    for Call { operation, path, .. } in calls {
+    let one_in = sized(5, 1);
+    for (number, Call { operation, path, .. }) in calls.into_iter().enumerate() {
         let nth = done.entry((operation, path.clone())).or_default();
         let after = std::mem::replace(nth, *nth + 1);
+        if number % one_in != 0 {
+            continue;
+        }
         for (failure, written) in [(Failure::Io, Written::Half), (Failure::NoSpace, Written::Nothing)] {
             let replica = Replica::on(clean.fork(), &state);
             let path_contains = path.to_string_lossy().into_owned();
@@ -391,7 +396,7 @@ fn a_fault_at_any_call_leaves_whole_segments() {
             assert_eq!(records(&again.reader(), 0), must_stay, "{place}, after a power cut");
         }
     }
-    assert!(failures > 100, "{failures} calls failed");
+    assert!(failures > 100 / one_in, "{failures} calls failed");
 }
 
 #[test]

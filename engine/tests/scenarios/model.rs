@@ -253,7 +253,7 @@ fn run(mode: Mode, segment_bytes: u64, steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(sized(4, 24)))]
+    #![proptest_config(ProptestConfig::with_cases(sized(2, 24)))]
 
     /// Segments of a few frames, so most of the log is sealed.
     #[test]

@@ -119,7 +119,7 @@ impl Arguments {
             )
         };
         Plan {
-            points_one_in: 1,
+            checks: |_| true,
             first,
             again_one_in,
             again,

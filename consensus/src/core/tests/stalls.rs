@@ -1,6 +1,7 @@
 //! Faults of one node: a pause, a slow disk, links that work in one direction only, a return.
 
 use tidelog_engine::defects::{Defect, assert_caught};
+use tidelog_testkit::sized;
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP};
@@ -104,7 +105,7 @@ fn a_slow_disk_on_a_follower_delays_no_acknowledgement() {
 #[test]
 fn any_one_way_partition_settles() {
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-        for seed in 0..5 {
+        for seed in 0..sized(1, 5) {
             let (mut cluster, _, _) = three(seed);
             cluster.cut.insert((node(from), node(to)));
             let mut token = 0;

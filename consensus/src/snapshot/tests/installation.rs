@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raft::eraftpb::{Entry, HardState};
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::Term;
 
 use super::super::*;
@@ -176,7 +177,7 @@ fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
     site.disk.crash(Crash::LoseUnsynced);
     let crashes = [Crash::ProcessOnly, Crash::LoseUnsynced]
         .into_iter()
-        .chain((0..12).map(|seed| Crash::PowerCut { seed }));
+        .chain((0..sized(2, 12)).map(|seed| Crash::PowerCut { seed }));
     for crash in crashes {
         let (mut old, mut new) = (0, 0);
         for change in 0.. {

@@ -113,7 +113,7 @@ fn documented(name: &str) -> &'static str {
 /// Injects faults into the calls of a workload. The document must show the results.
 fn holds_at_every_call(name: &str, workload: Workload) {
     // A prime number, so that the sample has each fault of an operation.
-    let one_in = sized(17, 1);
+    let one_in = sized(37, 1);
     let (table, violations, runs) = enumerate(workload, &recorded(workload), one_in);
     println!("{name}: {runs} runs, {} sites and faults", table.len());
     assert!(violations.is_empty(), "{}", violations.join("\n"));

@@ -219,7 +219,7 @@ fn a_repair_that_was_cut_short_ends_right_when_it_is_run_again() {
         let begin = whole.changes();
         mend(&whole, true).unwrap();
         let steps = whole.changes() - begin;
-        for step in 0..=steps {
+        for step in (0..=steps).rev().step_by(sized(5, 1)) {
             for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: step + 100 }] {
                 let disk = disk.fork();
                 disk.stop_at(disk.changes() + step);
