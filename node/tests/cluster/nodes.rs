@@ -29,7 +29,7 @@ use tidelog_node::runtime::{
 use tidelog_state::channels::{ChannelState, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::{Outcome, Refusal};
-use tidelog_testkit::eventually_async;
+use tidelog_testkit::{eventually, eventually_async};
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::ids::{
     ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset, Partition,
@@ -166,7 +166,7 @@ impl Cluster {
 
     /// The data directory of a node.
     pub(crate) fn data(&self, number: usize) -> PathBuf {
-        self.configs[number].data_dir.clone()
+        self.data_dir(number).to_owned()
     }
 
     /// Stops a node like a kill.
@@ -179,9 +179,16 @@ impl Cluster {
         self.nodes[number].take().unwrap().stop().await;
     }
 
-    /// The data directory of a node.
+    /// The data directory of a node. The caller may change that of a stopped node.
+    ///
+    /// The end of a node does not wait for the disk operations of its cancelled tasks, because the process of a server ends with
+    /// it. Here they continue, so this waits until the last one has closed the raft log.
     pub(crate) fn data_dir(&self, number: usize) -> &Path {
-        &self.configs[number].data_dir
+        let dir = &self.configs[number].data_dir;
+        if self.nodes[number].is_none() {
+            eventually("the stopped node closes its raft log", || is_raft_log_closed(dir));
+        }
+        dir
     }
 
     /// A running node.
@@ -256,6 +263,12 @@ impl Drop for Cluster {
         };
         tokio::task::block_in_place(|| Handle::current().block_on(ended));
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "raft-engine locks a file of the operating system")]
+fn is_raft_log_closed(data_dir: &Path) -> bool {
+    let Ok(lock) = std::fs::File::open(data_dir.join("raft/LOCK")) else { return true };
+    lock.try_lock().is_ok()
 }
 
 /// A batch with one record.
