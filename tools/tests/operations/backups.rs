@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::restored_clients::archived_cluster;
-use crate::cluster::{Cluster, Process, number, output, tidelogd};
+use crate::cluster::{Cluster, Process, eventually, number, output, tidelogd};
 
 /// Records with these numbers, as `send` takes them.
 pub(super) fn records(numbers: Range<u32>) -> Vec<u8> {
@@ -128,7 +128,7 @@ fn a_backup_keeps_trimmed_records_and_is_not_verified_without_them() {
     cluster.send("orders", &records(200..300));
     cluster.json(&["backup", "--name", "c"]);
     let manifests = |base: u64| objects(store.path(), &format!("/logs/1/0/{base:020}-0000"));
-    cluster.wait_for(&["status"], "the trim reaches the archive", |_| manifests(100).is_empty());
+    eventually("the trim reaches the archive", || manifests(100).is_empty());
 
     cluster.json(&["restore", "--backup", "a", "--channel", "orders", "--as", "copy"]);
     assert!(cluster.consume(&["copy", "--until-end"]) == records(0..100));

@@ -146,7 +146,6 @@ fn an_idle_channel_is_compacted() {
     let cluster = Cluster::of(1);
     cluster.create("carriers", &["--compact", "--segment-bytes", "64KiB"]);
     cluster.send("carriers", &flights());
-    eventually("the first record is gone", || {
-        records(&cluster, "0").first().is_some_and(|first| first.2 > 0)
-    });
+    let first = ["consume", "carriers", "--max", "1", "--node", "0"];
+    cluster.wait_for(&first, "the first record is gone", |first| first["offset"].as_u64() > Some(0));
 }

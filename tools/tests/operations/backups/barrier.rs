@@ -9,7 +9,7 @@ use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
 use super::queues::{accept, client_of, start};
 use super::{archived_cluster, incomplete, objects, records};
-use crate::cluster::{Cluster, number, output};
+use crate::cluster::{Cluster, eventually, number, output};
 
 fn three_archived_nodes() -> (Cluster, tempfile::TempDir) {
     let store = tempfile::tempdir().unwrap();
@@ -119,7 +119,7 @@ fn a_node_that_writes_a_checkpoint_each_second_repairs_its_damage() {
     cluster.send("orders", &records(0..100));
     let read = ["consume", "orders", "--until-end", "--node", "0"];
     let write_until_readable = || {
-        cluster.wait_for(&["status"], "node 0 serves the records", |_| {
+        eventually("node 0 serves the records", || {
             cluster.send("orders", &records(0..1));
             output(&mut cluster.command(&read)).stdout.starts_with(&records(0..100))
         })
@@ -136,7 +136,7 @@ fn a_node_that_writes_a_checkpoint_each_second_repairs_its_damage() {
     cluster.up();
 
     output(&mut cluster.command(&read));
-    cluster.wait_for(&["status"], "node 0 repairs the segment", |_| {
+    eventually("node 0 repairs the segment", || {
         cluster.send("orders", &records(0..1));
         cluster.log(0).contains("repaired damaged records")
     });

@@ -16,7 +16,7 @@ use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::{incomplete, objects, records};
-use crate::cluster::{Cluster, flights};
+use crate::cluster::{Cluster, eventually, flights};
 use crate::operations::restored_clients::archived_cluster;
 
 const PRINCIPAL: &str = "errors.deadletterqueue.principal";
@@ -556,9 +556,7 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
     }
     let is_removed =
         |line: &str| line.contains("from the nodes; the archive has them") && line.contains("to=20");
-    cluster.wait_for(&["status"], "only the archive has the records", |_| {
-        cluster.log(0).lines().any(is_removed)
-    });
+    eventually("only the archive has the records", || cluster.log(0).lines().any(is_removed));
 
     for channel in channels {
         subscribe(&client, "auditors", channel, 15).await;
@@ -567,7 +565,7 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
     let first_segments =
         || ["1", "2"].map(|log| objects(store.path(), &format!("/logs/{log}/0/{:020}-", 0)).len());
     assert!(!objects(store.path(), &format!("/logs/1/0/{:020}-", 10)).is_empty(), "the names of segments");
-    cluster.wait_for(&["status"], "the finished segments are removed", |_| first_segments() == [0, 0]);
+    eventually("the finished segments are removed", || first_segments() == [0, 0]);
     for channel in channels {
         assert!(cluster.consume(&[channel, "--until-end"]) == records(10..20), "{channel}");
     }
@@ -591,7 +589,7 @@ async fn a_backup_keeps_the_jobs_that_workers_finish_after_it() {
     // The newest segment of a log stays.
     cluster.send("jobs", &records(10..11));
     accept(&client, "senders", "jobs", 10).await;
-    cluster.wait_for(&["status"], "retention reaches the archive", |_| !has_second_segment());
+    eventually("retention reaches the archive", || !has_second_segment());
 
     cluster.json(&["restore", "--backup", "night", "--channel", "jobs", "--as", "copy"]);
     assert_eq!(accept(&client, "senders", "copy", 5).await, [0, 1, 2, 3, 4]);
@@ -633,15 +631,19 @@ async fn a_restore_names_the_jobs_that_were_removed_after_the_checkpoint_of_thei
     assert_eq!(queue(&client_of(&new), "senders", "jobs").await.unwrap().removed, 8);
 }
 
+/// A compaction takes several passes of maintenance. By default, these are 5 s apart.
+const FREQUENT_MAINTENANCE: &str = "[maintenance]\ninterval_ms = 500\n";
+
 /// Regression: compaction removed jobs that their queue had not reached. The restored log had their gaps but no compaction
 /// goal, so the queue passed them without a count.
 #[tokio::test]
 async fn a_restored_queue_counts_the_jobs_that_its_source_had_compacted() {
-    let (old, flights) = (Cluster::of(1), flights());
+    let old = Cluster::configured(1, FREQUENT_MAINTENANCE);
+    let flights = flights();
     old.create("jobs", &["--compact", "--segment-bytes", "64KiB"]);
     subscribe(&client_of(&old), "senders", "jobs", 0).await;
     old.send("jobs", &flights);
-    old.wait_until("jobs are compacted", |_| old.consume(&["jobs", "--until-end"]).len() < flights.len());
+    eventually("jobs are compacted", || old.consume(&["jobs", "--until-end"]).len() < flights.len());
     // So the copy gets no goal of its own.
     old.configure_channel("jobs", &["--set", "cleanup.policy=delete"]);
     // An earlier archive would have all records.
@@ -676,7 +678,7 @@ fn compact_backlog(cluster: &Cluster) {
     let jobs = || cluster.consume(&["jobs", "--until-end"]).len();
     let before = jobs();
     cluster.configure_channel("jobs", &["--set", "cleanup.policy=compact"]);
-    cluster.wait_until("jobs are compacted", |_| jobs() < before);
+    eventually("jobs are compacted", || jobs() < before);
 }
 
 /// Regression: the store lost segments, and got them again in their compacted form. The checkpoint of an earlier backup had no
@@ -684,6 +686,9 @@ fn compact_backlog(cluster: &Cluster) {
 #[tokio::test]
 async fn a_restored_queue_counts_the_jobs_that_were_compacted_after_its_checkpoint() {
     let (old, store, url) = archived_cluster();
+    old.down();
+    old.configure(FREQUENT_MAINTENANCE);
+    old.up();
     add_backlog(&old).await;
     old.json(&["backup", "--name", "night"]);
     compact_backlog(&old);
@@ -699,7 +704,7 @@ async fn a_restored_queue_counts_the_jobs_that_were_compacted_after_its_checkpoi
 /// Regression: a node compacted jobs after its last checkpoint, and was killed. The imported queue passed the gaps without a count.
 #[tokio::test]
 async fn an_imported_queue_counts_the_jobs_that_were_compacted_after_its_checkpoint() {
-    let old = Cluster::of(1);
+    let old = Cluster::configured(1, FREQUENT_MAINTENANCE);
     add_backlog(&old).await;
     old.down();
     let data = old.dir().join("node-0/data");
