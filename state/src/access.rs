@@ -15,7 +15,7 @@ mod restoring;
 pub(crate) mod tests;
 
 pub use catalogue::{ACLS_MAX, Acls, USERS_MAX};
-pub(crate) use catalogue::{read_acls, write_acls};
 pub(crate) use catalogue::{check_acl, check_user};
+pub(crate) use catalogue::{read_acls, write_acls};
 pub use command::AccessChange;
 pub(crate) use restoring::Tombstones;

@@ -133,7 +133,7 @@ async fn the_last_records_are_found_behind_gaps_and_aborted_transactions() {
         .end(&session, "billing", producer, TransactionEnd::Aborted, Protocol::New)
         .await
         .unwrap();
-    while all(&broker, last.clone()).await.held > 0 {}
+    eventually_async("no record is held", async || all(&broker, last.clone()).await.held == 0).await;
     assert_eq!(values(&all(&broker, last).await), ["d", "c", "b", "a"]);
 }
 

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_testkit::eventually_async;
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, Incarnation, NodeId, RaftIndex};
 use tidelog_wire::limits::MESSAGE_BYTES_MAX;
@@ -187,17 +188,6 @@ fn long_timeouts() -> TransportTuning {
     TransportTuning { idle: TIMEOUT, handshake: TIMEOUT, bulk_stall: TIMEOUT, ..TransportTuning::default() }
 }
 
-/// Waits until `condition` holds. For metrics and connections that another task updates a moment
-/// after the last event.
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let holds = async {
-        while !condition() {
-            tokio::task::yield_now().await;
-        }
-    };
-    assert!(timeout(TIMEOUT, holds).await.is_ok(), "never true: {what}");
-}
-
 /// Two connected nodes. Only node 0 knows the other's address, so there is never a second
 /// connection.
 async fn pair(authority: &Authority) -> (TestNode, TestNode) {
@@ -243,7 +233,7 @@ async fn messages_arrive_in_order_on_each_lane() {
         *expected += 1;
     }
     let metrics = (zero.transport.metrics(), one.transport.metrics());
-    until("1000 frames were sent", || metrics.0.frames_sent.get() == 1000).await;
+    eventually_async("1000 frames were sent", async || metrics.0.frames_sent.get() == 1000).await;
     assert_eq!((metrics.0.connected.get(), metrics.1.frames_received.get()), (1, 1000));
 }
 
@@ -297,7 +287,7 @@ async fn two_nodes_that_dial_each_other_settle_on_one_connection() {
         let settled = || {
             (zero.transport.connected(), one.transport.connected()) == (vec![hello(1, 1)], vec![hello(0, 1)])
         };
-        until("both use one connection", settled).await;
+        eventually_async("both use one connection", async || settled()).await;
         zero.transport.stop().await;
         one.transport.stop().await;
     }
@@ -315,17 +305,9 @@ async fn a_restarted_peer_is_connected_again_with_its_new_boot_epoch() {
     while !matches!(zero.next().await, Event::Down(NodeId(1), _)) {}
     // If the nodes had two connections, the second one may end later.
     let send = || zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::new().into());
-    until("the peer is gone", || send() == Err(Dropped::NotConnected)).await;
-    let mut one = loop {
-        // The old socket may take a moment to close.
-        match UdpSocket::bind(addresses[1]) {
-            Ok(free) => {
-                drop(free);
-                break start(&authority, hello(1, 2), &addresses);
-            }
-            Err(_) => tokio::task::yield_now().await,
-        }
-    };
+    eventually_async("the peer is gone", async || send() == Err(Dropped::NotConnected)).await;
+    eventually_async("the old socket is closed", async || UdpSocket::bind(addresses[1]).map(drop)).await;
+    let mut one = start(&authority, hello(1, 2), &addresses);
     zero.up_with(2).await;
     reach(&zero, 1, &mut one, b"welcome back").await;
     assert!(zero.transport.metrics().dropped_down().get() > 0);
@@ -357,12 +339,7 @@ async fn the_connection_of_a_killed_process_is_reset_by_the_next_process() {
     let killed = tokio::task::spawn_blocking(move || process.shutdown_timeout(TIMEOUT));
     killed.await.unwrap();
     drop(doomed);
-    let socket = loop {
-        match UdpSocket::bind(addresses[1]) {
-            Ok(socket) => break socket,
-            Err(_) => tokio::task::yield_now().await,
-        }
-    };
+    let socket = eventually_async("the old socket is closed", async || UdpSocket::bind(addresses[1])).await;
     let endpoint = tidelog_tls::endpoint_config(&credentials);
     let _next = quinn::Endpoint::new(endpoint, None, socket, Arc::new(quinn::TokioRuntime)).unwrap();
     match zero.next().await {
@@ -380,9 +357,7 @@ async fn a_dropped_transport_releases_its_address_and_closes_its_connections() {
     let address = zero.transport.shared.endpoint.local_addr().unwrap();
     drop(zero);
     while !matches!(one.next().await, Event::Down(NodeId(0), _)) {}
-    while UdpSocket::bind(address).is_err() {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("the socket is closed", async || UdpSocket::bind(address).map(drop)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidelog_testkit::sized;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
+use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::{Cluster, NODES, TIMEOUT};
