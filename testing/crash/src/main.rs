@@ -119,7 +119,7 @@ impl Arguments {
             )
         };
         Plan {
-            checks: |_| true,
+            points_one_in: 1,
             first,
             again_one_in,
             again,

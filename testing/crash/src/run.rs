@@ -19,13 +19,13 @@ use crate::recorder::SkippedSyncs;
 use crate::replay::State;
 use crate::scenario::{Broken, Result, Scenario};
 use crate::states::{Choice, Effort, choices};
-use crate::trace::{Operation, Trace};
+use crate::trace::Trace;
 
 /// How thoroughly to check a workload.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Whether to check the point after these operations.
-    pub(crate) checks: fn(&[Operation]) -> bool,
+    /// Check one in this many points, evenly spread.
+    pub(crate) points_one_in: usize,
     /// States to build at each point.
     pub(crate) first: Effort,
     /// For one in this many states, also record and crash the recovery. States in which only the
@@ -107,9 +107,9 @@ pub(crate) fn run<S: Scenario>(
     done: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Outcome> {
     let trace = check::record(scenario, plan.skipped_syncs)?;
-    let mut points = trace.points();
-    let operations = points.len().saturating_sub(1);
-    points.retain(|point| trace.operations.get(..*point).is_some_and(plan.checks));
+    let all_points = trace.points();
+    let operations = all_points.len().saturating_sub(1);
+    let points: Vec<usize> = all_points.into_iter().step_by(plan.points_one_in.max(1)).collect();
     let next = AtomicUsize::new(0);
     let tallies = Mutex::new(BTreeMap::new());
     thread::scope(|scope| {

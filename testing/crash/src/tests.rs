@@ -2,18 +2,16 @@
 
 use std::num::NonZeroUsize;
 
-use tidelog_engine::storage::OpenMode;
 use tidelog_testkit::sized;
 
 use crate::recorder::SkippedSyncs;
 use crate::run::{Outcome, Plan};
 use crate::states::Effort;
-use crate::trace::Operation;
 use crate::workloads::{replay, run_named};
 
 fn plan(threads: usize) -> Plan {
     Plan {
-        checks: |_| true,
+        points_one_in: 1,
         first: Effort { exhaustive: 32, systematic: 4, seeds: 4 },
         again_one_in: 50,
         again: Effort { exhaustive: 4, systematic: 2, seeds: 1 },
@@ -69,8 +67,8 @@ fn directory_syncs_that_do_nothing_are_found() {
 /// The same for the syncs of the raft log.
 #[test]
 fn a_raft_log_whose_syncs_do_nothing_is_found() {
-    let checks = |before: &[Operation]| before.len().is_multiple_of(sized(11, 1));
-    let plan = Plan { checks, skipped_syncs: SkippedSyncs::FileSyncs, again_one_in: 0, ..plan(2) };
+    let points_one_in = sized(11, 1);
+    let plan = Plan { points_one_in, skipped_syncs: SkippedSyncs::FileSyncs, again_one_in: 0, ..plan(2) };
     assert!(!run("raft", &plan).tally.violations.is_empty());
 }
 
@@ -82,28 +80,11 @@ fn recovery_that_does_not_sync_what_it_keeps_is_found() {
     assert!(!found.is_empty());
 }
 
-/// Checks a workload with a crash of only the process. The small size checks the points that `may_show_bug` selects, and the full size all.
-fn kills(workload: &str, may_show_bug: fn(&[Operation]) -> bool) -> Outcome {
-    let checks = sized(may_show_bug, plan(2).checks);
+/// Checks every point of a workload with a crash of only the process.
+fn kills(workload: &str) -> Outcome {
     let none = Effort { exhaustive: 0, systematic: 1, seeds: 0 };
-    let plan = Plan { checks, first: none, again_one_in: u64::MAX, again: none, again_points: 30, ..plan(2) };
-    let outcome = run(workload, &plan);
-    assert!(outcome.tally.tried > 0, "{workload} has no such point");
-    outcome
-}
-
-fn since_directory_sync(before: &[Operation]) -> impl Iterator<Item = &Operation> {
-    before.iter().rev().take_while(|operation| !matches!(operation, Operation::SyncDir(_)))
-}
-
-fn has_unsynced_rename(before: &[Operation]) -> bool {
-    since_directory_sync(before).any(|operation| matches!(operation, Operation::Rename { .. }))
-}
-
-fn has_unsynced_name(before: &[Operation]) -> bool {
-    let creates =
-        |operation: &Operation| matches!(operation, Operation::Open { mode: OpenMode::CreateNew, .. });
-    since_directory_sync(before).any(creates) || has_unsynced_rename(before)
+    let plan = Plan { first: none, again_one_in: u64::MAX, again: none, again_points: 30, ..plan(2) };
+    run(workload, &plan)
 }
 
 /// Regression test. raft-engine had created its next file, and the process was killed before the
@@ -113,7 +94,7 @@ fn has_unsynced_name(before: &[Operation]) -> bool {
 #[test]
 fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
     for workload in ["raft", "recycled"] {
-        assert_eq!(kills(workload, has_unsynced_name).tally.violations, []);
+        assert_eq!(kills(workload).tally.violations, []);
     }
 }
 
@@ -132,8 +113,7 @@ fn no_valid_batch_follows_torn_entries() {
 #[test]
 fn a_power_cut_during_a_shrink_loses_no_synced_entry_or_vote() {
     let first = Effort { exhaustive: 8, systematic: 1, seeds: 0 };
-    let checks = |before: &[Operation]| before.len().is_multiple_of(sized(7, 1));
-    let plan = Plan { checks, first, again_one_in: 0, ..plan(2) };
+    let plan = Plan { points_one_in: sized(5, 1), first, again_one_in: 0, ..plan(2) };
     assert_eq!(run("shrink", &plan).tally.violations, []);
 }
 
@@ -143,5 +123,5 @@ fn a_power_cut_during_a_shrink_loses_no_synced_entry_or_vote() {
 /// were reported as damaged.
 #[test]
 fn an_installed_segment_without_a_durable_name_is_synced_before_use() {
-    assert_eq!(kills("install", has_unsynced_rename).tally.violations, []);
+    assert_eq!(kills("install").tally.violations, []);
 }
