@@ -122,7 +122,7 @@ fn a_node_that_writes_a_checkpoint_each_second_repairs_its_damage() {
         eventually("node 0 serves the records", || {
             cluster.send("orders", &records(0..1));
             output(&mut cluster.command(&read)).stdout.starts_with(&records(0..100))
-        })
+        });
     };
     write_until_readable();
     cluster.down();
