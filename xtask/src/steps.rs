@@ -355,7 +355,7 @@ pub(crate) fn measure_restart(workspace: &Workspace, what: &str, arguments: &[Os
 pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     if !workspace.target.join("debug/tidelogd").is_file() {
         eprintln!(
-            "The first build compiles about 300 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
+            "The first build compiles about 300 crates, which takes about 7 minutes on two cores. The demo then takes 10 seconds."
         );
     }
     // The demo is usually a first build. Line tables and the data for incremental builds would make it longer.
