@@ -5,7 +5,7 @@
 //! ended. A failed test is never repeated.
 //!
 //! cargo-nextest works the same way. But README's test command would have to compile it first,
-//! which takes longer than the queue saves, and it does not count the processor time of a test.
+//! and it does not count the processor time of a test.
 //!
 //! Not here: time limits, and the processes that a test leaves behind ([`crate::supervisor`]).
 
