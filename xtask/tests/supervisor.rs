@@ -49,10 +49,17 @@ fn a_program_that_hangs_is_killed_and_fails() {
     assert!(output.contains("no end within 1 s"), "{output}");
 }
 
-/// The orphan spins until the kernel ends it after one second of processor time. That closes the pipe.
+/// The orphan spins until its own `stat` shows half a second of processor time. Its end closes the pipe.
+///
+/// Regression: `ulimit -t` ended the orphan, and this test failed on a busy machine. That limit counts the timer interrupts
+/// that hit a process, and these can exceed the time that it has run.
 #[test]
 fn the_processor_time_of_an_orphan_counts() {
-    let (_, output) = supervised("600", "( (ulimit -c 0; ulimit -t 1; while :; do :; done) & ) | cat");
+    let ticks = rustix::param::clock_ticks_per_second() / 2;
+    let spin = format!(
+        "while read stat </proc/self/stat; set -- $stat; [ $((${{14}} + ${{15}})) -lt {ticks} ]; do :; done"
+    );
+    let (_, output) = supervised("600", &format!("( ({spin}) & ) | cat"));
     let millis: u64 = output.trim_end().rsplit(' ').next().unwrap().parse().unwrap();
-    assert!(millis >= 900, "{output}");
+    assert!(millis >= 500, "{millis} ms");
 }
