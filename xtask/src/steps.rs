@@ -101,7 +101,7 @@ pub(crate) fn lock_files(workspace: &Workspace) -> Result<()> {
 /// - A plain `cargo build` enables the [`SERVER_FEATURES`], and none of the [`TEST_FEATURES`]. Cargo unifies the features of the packages that a
 ///   command selects, and the simulator enables `defects`. The default members leave it out. Packages are built from
 ///   them, and `cargo install` selects one of them.
-/// - Each dependency of the demo has the same features in the tests.
+/// - Each dependency of the demo has the same features in the tests, and the same options of the compiler.
 pub(crate) fn features(workspace: &Workspace) -> Result<()> {
     let server = packages(workspace, "normal,build", &[])?;
     let demo = packages(workspace, "normal,build", &DEMO)?;
@@ -117,11 +117,22 @@ pub(crate) fn features(workspace: &Workspace) -> Result<()> {
         .chain(compiled_twice.map(|line| {
             format!("the tests need other features than the demo; add them in xtask/features: {line}")
         }))
+        .chain(linked_only_by_tests(workspace, &demo)?.iter().map(|line| {
+            format!("the tests link a build dependency of the demo; add it in xtask/features: {line}")
+        }))
         .collect();
     for finding in &findings {
         println!("{finding}");
     }
     if findings.is_empty() { Ok(()) } else { Err(Failure::Findings { count: findings.len() }) }
+}
+
+/// The packages that the `demo` needs only for build scripts and macros, and that the tests link. Cargo compiles them again,
+/// because it chooses other options of the compiler for a package that has both uses.
+fn linked_only_by_tests(workspace: &Workspace, demo: &BTreeSet<String>) -> Result<Vec<String>> {
+    let linked_by_demo = packages(workspace, "normal,no-proc-macro", &DEMO)?;
+    let linked_by_tests = packages(workspace, "normal,dev,no-proc-macro", &["--workspace"])?;
+    Ok(demo.difference(&linked_by_demo).filter(|line| linked_by_tests.contains(*line)).cloned().collect())
 }
 
 /// Each package of a build, with its features.
