@@ -114,6 +114,15 @@ fn an_invalid_value_is_rejected_with_key_value_place_and_allowed_values() {
     assert!(text.contains("key `peers`") && text.contains("adress"), "{text}");
 }
 
+/// Regression: the key allowed 1 GiB. A node creates its reserve only if twice as much is free, so it called an empty disk of
+/// 1.5 GiB full.
+#[test]
+fn the_disk_reserve_can_only_be_lowered() {
+    run(&["--disk-reserve", "1MiB"], &[], "").unwrap();
+    let text = message(run(&["--disk-reserve", "1GiB"], &[], ""));
+    assert!(text.starts_with("E2204") && text.contains("from 1MiB to 32MiB"), "{text}");
+}
+
 #[test]
 fn a_file_that_is_not_toml_is_rejected_with_the_line() {
     let text = message(run(&[], &[], "node = 0\nbase_port = = 5\n"));
