@@ -559,7 +559,8 @@ fn a_drained_node_leads_only_where_no_other_can_and_the_last_one_is_refused() {
 /// The full size has the most nodes and partitions that a cluster may have. The rates follow Zipf's law. In the first
 /// case, some partitions are too hot.
 ///
-/// Regression: all voters of a group led a busy partition, so one of them had to lead that group too.
+/// Regression: all voters of a group led a busy partition, so one of them had to lead that group too. Only the full
+/// size has such a group.
 #[test]
 fn many_nodes_share_a_skewed_load_of_many_partitions_and_then_rest() {
     let nodes = sized(21, 63);
