@@ -103,8 +103,10 @@ pub struct Ticks {
     /// Pauses and round trips raise the minimum election timeout at most to this. So a dead leader is replaced long before
     /// the confirmation of a catalogue expires.
     pub silence_max: u32,
-    /// Failed campaigns raise it at most to this. An election also waits at most this long for slow disks.
+    /// Failed campaigns raise it at most to this. An election also waits at most this long for disks that are as slow as the own one.
     pub campaign_max: u32,
+    /// After a vote has come too late, an election waits at most this long for the next one.
+    pub late_vote_max: u32,
     /// The leader sends a snapshot again if the follower has not caught up after this time.
     pub snapshot_retry: u32,
     /// An idle leader proposes hibernation after this time.
@@ -123,6 +125,7 @@ impl Default for Ticks {
             election_max: 24,
             silence_max: 80,
             campaign_max: 240,
+            late_vote_max: 800,
             snapshot_retry: 120,
             hibernate_after: 40,
             late_write: 20,

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | pauses of this process, round trips to a peer | the timeout is [`MARGIN`] times their length | [`Ticks::silence_max`] |
 //! | the write of a vote; for a transfer, the last writes | the timer first waits [`MARGIN`] times as long | [`Ticks::campaign_max`] |
+//! | a vote that came too late | the next campaigns first wait [`MARGIN`] times as long | [`Ticks::late_vote_max`] |
 //! | a failed campaign | the next one gets twice the time | [`Ticks::campaign_max`] |
 //!
 //! A pause or a round trip counts only if it recurs, and for at most two [`WINDOW_TICKS`]. So one hiccup delays no later
@@ -159,7 +160,7 @@ impl Delays {
     }
 
     /// How long a replica waits for the disks of the others before its timeout begins, if its own has needed `write` ticks. If
-    /// theirs are slower, campaigns fail and back off.
+    /// theirs are slower, their votes come too late: see [`Self::wait_after_late_vote`].
     pub(super) fn wait_for_write_of(ticks: &Ticks, write: u32) -> u32 {
         write.saturating_mul(MARGIN).min(ticks.campaign_max)
     }
@@ -167,6 +168,13 @@ impl Delays {
     /// The same for the last writes of this node.
     pub(super) fn write_wait(&self, ticks: &Ticks) -> u32 {
         Self::wait_for_write_of(ticks, self.write)
+    }
+
+    /// How long a replica waits for the disks of the others, after one of them has needed `vote` ticks to answer its campaign.
+    ///
+    /// Each failed campaign costs a write of that voter. So doubling a timeout of a few ticks would take many such writes.
+    pub(super) fn wait_after_late_vote(ticks: &Ticks, vote: u32) -> u32 {
+        vote.saturating_mul(MARGIN).min(ticks.late_vote_max)
     }
 }
 
@@ -261,6 +269,7 @@ mod tests {
         (0..2).for_each(|_| delays.note(Delay::Pause { ticks: u32::MAX }));
         assert_eq!(timeout(&delays, 0), ticks.silence_max);
         assert_eq!(timeout(&delays, u32::MAX), ticks.campaign_max);
+        assert_eq!(Delays::wait_after_late_vote(&ticks, u32::MAX), ticks.late_vote_max);
         let patient = Ticks { election_min: 1_000, ..ticks };
         assert_eq!(delays.timeout(&patient, [PEER], 5), 1_000);
     }

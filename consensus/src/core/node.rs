@@ -245,13 +245,17 @@ impl NodeCore {
     /// slow disks.
     #[must_use]
     pub fn election_ticks(&self) -> u32 {
-        let failed = self.awake.iter().filter_map(|group| match self.slots.get(group)? {
-            Slot::Active(replica) => Some(replica.failed_campaigns()),
+        let awake = self.awake.iter().filter_map(|group| match self.slots.get(group)? {
+            Slot::Active(replica) => Some(replica),
             Slot::Halted { .. } => None,
         });
+        let failed = awake.clone().map(|replica| replica.failed_campaigns()).max().unwrap_or(0);
+        let late_vote = awake.map(|replica| replica.late_vote()).max().unwrap_or(0);
+
         let ticks = &self.config.ticks;
-        let timeout = self.delays.timeout(ticks, self.delays.peers(), failed.max().unwrap_or(0));
-        timeout.saturating_add(self.delays.write_wait(ticks))
+        let timeout = self.delays.timeout(ticks, self.delays.peers(), failed);
+        let disk_wait = self.delays.write_wait(ticks).max(Delays::wait_after_late_vote(ticks, late_vote));
+        timeout.saturating_add(disk_wait)
     }
 
     fn with_delays(

@@ -202,6 +202,10 @@ impl Replica {
         self.raft.failed_campaigns()
     }
 
+    pub(super) const fn late_vote(&self) -> u32 {
+        self.raft.late_vote()
+    }
+
     pub(super) fn tick(&mut self, delays: &Delays) {
         // During an installation raft's log starts after its applied index, and a campaign would
         // fail on that.

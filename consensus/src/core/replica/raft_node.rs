@@ -119,8 +119,14 @@ impl RaftNode {
         self.timeouts.failed_campaigns(&self.raw.raft)
     }
 
+    /// The ticks of the slowest vote that has come too late in this election, or 0.
+    pub(super) const fn late_vote(&self) -> u32 {
+        self.timeouts.late_vote()
+    }
+
     pub(super) fn step(&mut self, message: Message) {
         let kind = message.get_msg_type();
+        self.timeouts.note_late_vote(&self.raw.raft, &message);
         if let Err(error) = self.change(|raw| raw.step(message)) {
             tracing::trace!(group = self.group.get(), ?kind, %error, "raft ignored a message");
         }

@@ -15,6 +15,7 @@
 //!
 //! Not here: how long a timeout is (`crate::core::delays`).
 
+use raft::eraftpb::{Message, MessageType};
 use raft::{Raft, StateRole, Storage};
 
 use crate::core::config::Ticks;
@@ -40,6 +41,8 @@ pub(super) struct Timeouts {
     /// The part of a tick that the timer has not counted yet, as a share of the stretched timeout.
     uncounted: usize,
     disk_wait: DiskWait,
+    /// The ticks of the slowest vote that came after its campaign had ended. 0 once a leader is known.
+    late_vote: u32,
 }
 
 /// The ticks in which the timer has waited for disks.
@@ -75,6 +78,7 @@ impl Timeouts {
             campaigns: 0,
             uncounted: 0,
             disk_wait: DiskWait::default(),
+            late_vote: 0,
         }
     }
 
@@ -91,6 +95,7 @@ impl Timeouts {
             }
             if raft.leader_id != 0 {
                 self.campaigns = 0;
+                self.late_vote = 0;
             } else if raft.state == StateRole::Candidate && self.hurried == 0 {
                 self.campaigns = self.campaigns.saturating_add(1);
             }
@@ -108,10 +113,23 @@ impl Timeouts {
         if raft.state == StateRole::Candidate { self.campaigns.saturating_sub(1) } else { 0 }
     }
 
+    /// Measures a vote that arrives after this replica has given up its campaign. Call it before raft gets the `message`.
+    pub(super) fn note_late_vote<S: Storage>(&mut self, raft: &Raft<S>, message: &Message) {
+        let is_vote = message.get_msg_type() == MessageType::MsgRequestVoteResponse;
+        if is_vote && message.term == raft.term && raft.state == StateRole::PreCandidate {
+            self.late_vote = self.late_vote.max(self.disk_wait.for_others);
+        }
+    }
+
+    pub(super) const fn late_vote(&self) -> u32 {
+        self.late_vote
+    }
+
     /// Whether the timer stands still in this tick.
     ///
     /// In an election, it waits until this replica's term and vote are durable, because no message leaves before. The others
-    /// then need a write like this one. In a transfer, the target needs writes like the last ones of this node.
+    /// then need a write like this one, or as long as a late vote has taken. In a transfer, the target needs writes like the
+    /// last ones of this node.
     pub(super) fn waits_for_disks<S: Storage>(
         &mut self,
         raft: &Raft<S>,
@@ -128,12 +146,16 @@ impl Timeouts {
             wait.for_own_vote = wait.for_own_vote.saturating_add(1);
             return true;
         }
-        let limit = match raft.lead_transferee {
+        let for_equal_disks = match raft.lead_transferee {
             Some(_) => delays.write_wait(ticks),
             None => Delays::wait_for_write_of(ticks, wait.for_own_vote.saturating_sub(1)),
         };
+        let for_slower_disks = match raft.state {
+            StateRole::Candidate => Delays::wait_after_late_vote(ticks, self.late_vote),
+            StateRole::Follower | StateRole::PreCandidate | StateRole::Leader => 0,
+        };
         wait.for_others = wait.for_others.saturating_add(1);
-        wait.for_others <= limit
+        wait.for_others <= for_equal_disks.max(for_slower_disks)
     }
 
     /// Whether the timer counts this tick, so that the minimum timeout takes `timeout` ticks.

@@ -2,22 +2,25 @@
 
 use std::collections::VecDeque;
 
+use raft::eraftpb::MessageType;
+use tidelog_wire::lengths::wide;
+
 use super::super::*;
 use super::cluster::{Cluster, GROUP};
 use super::members::node;
 
 /// Disks that write all waiting persists together, and take so many ticks for that.
-struct Disks {
-    ticks: [usize; 3],
+struct Disks<const NODES: usize> {
+    ticks: [usize; NODES],
     /// For each node, one item for each remaining tick of its write. The last one has the number of persists.
-    writing: [VecDeque<usize>; 3],
+    writing: [VecDeque<usize>; NODES],
 }
 
-impl Disks {
-    fn of(cluster: &mut Cluster, ticks: [usize; 3]) -> Self {
+impl<const NODES: usize> Disks<NODES> {
+    fn of(cluster: &mut Cluster, ticks: [usize; NODES]) -> Self {
         cluster.settle();
         cluster.auto_persist = false;
-        Self { ticks, writing: Default::default() }
+        Self { ticks, writing: ticks.map(|_| VecDeque::new()) }
     }
 
     fn tick(&mut self, cluster: &mut Cluster) {
@@ -46,7 +49,7 @@ impl Disks {
 
 fn kill(cluster: &mut Cluster, leader: usize) {
     cluster.crash(leader);
-    for other in 0..3 {
+    for other in 0..cluster.machines.len() {
         cluster.input(other, Input::PeerEnded { node: node(leader) });
     }
 }
@@ -78,23 +81,69 @@ fn an_election_on_slow_disks_takes_a_few_writes() {
     assert!(split_votes < 15, "{split_votes}");
 }
 
-/// The only node that can win has a fast disk, so it measures nothing.
+/// Kills the leader while half of its followers lack an entry, and need `write` ticks for each write. So only a node with a
+/// fast disk can win, and it needs a slow voter. Returns the ticks until it serves.
+fn ticks_to_elect_with_slow_voters<const NODES: usize>(seed: u64, write: usize) -> Option<usize> {
+    let (mut cluster, leader) = Cluster::with_leader(wide(NODES), seed);
+    let slow: Vec<usize> = (1..=NODES / 2).map(|next| (leader + next) % NODES).collect();
+    slow.iter().for_each(|at| cluster.isolate(*at, true));
+    cluster.propose(leader, 1, "the slow voters lack this");
+    let writes: [usize; NODES] = std::array::from_fn(|at| if slow.contains(&at) { write } else { 0 });
+    let mut disks = Disks::of(&mut cluster, writes);
+    kill(&mut cluster, leader);
+    slow.iter().for_each(|at| cluster.isolate(*at, false));
+
+    let ticks = disks.elect(&mut cluster)?;
+
+    let elected = cluster.leader().unwrap();
+    assert_eq!(election_ticks(&cluster, elected), Ticks::default().election_min, "the long waits have ended");
+    Some(ticks)
+}
+
+/// The voter writes twice for its votes, and twice for the entries.
+///
+/// Regression: one follower needed 5 s for a write, and the election took two minutes. The fast candidate gave up many
+/// campaigns before its timeout was long enough, and each of them cost the voter a write.
 #[test]
-fn a_candidate_backs_off_until_a_slow_voter_answers_in_time() {
-    for seed in 0..10 {
-        let (mut cluster, leader) = Cluster::with_leader(3, seed);
-        let fast = (leader + 1) % 3;
-        let slow = (leader + 2) % 3;
-        cluster.isolate(slow, true);
-        cluster.propose(leader, 1, "the slow voter lacks this");
-        let mut disks = Disks::of(&mut cluster, [0, 1, 2].map(|at| if at == slow { 80 } else { 0 }));
-        kill(&mut cluster, leader);
-        cluster.isolate(slow, false);
-        let ticks = disks.elect(&mut cluster);
-        assert!(ticks.is_some_and(|ticks| ticks < 800), "seed {seed}: {ticks:?}");
-        assert_eq!(cluster.leader(), Some(fast));
-        assert_eq!(election_ticks(&cluster, fast), Ticks::default().election_min, "the back-off has ended");
+fn a_candidate_waits_for_a_voter_whose_vote_has_come_too_late() {
+    for (seed, write) in (0..12).zip([40, 80, 240].into_iter().cycle()) {
+        let ticks = ticks_to_elect_with_slow_voters::<3>(seed, write);
+        assert!(ticks.is_some_and(|ticks| ticks < 5 * write), "seed {seed}: {ticks:?}, writes of {write}");
     }
+}
+
+/// The fast node that has voted for the other one times out, and asks for pre-votes while the slow voters write.
+#[test]
+fn two_fast_candidates_do_not_take_turns_for_ever_while_the_voters_are_slow() {
+    for (seed, write) in (0..12).zip([40, 80, 240].into_iter().cycle()) {
+        let ticks = ticks_to_elect_with_slow_voters::<5>(seed, write);
+        assert!(ticks.is_some_and(|ticks| ticks < 8 * write), "seed {seed}: {ticks:?}, writes of {write}");
+    }
+}
+
+/// Pre-votes succeed, so each timeout begins a term. Without a back-off, that would be about a hundred terms in a minute.
+#[test]
+fn candidates_back_off_while_their_votes_get_lost() {
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
+    let survivor = (leader + 1) % 3;
+    let before = cluster.status(survivor).term.get();
+    kill(&mut cluster, leader);
+    let mut longest = 0;
+    for _ in 0..2_400 {
+        cluster.tick_all();
+        while let Some((from, outgoing)) = cluster.wire.pop_front() {
+            if outgoing.message.get_msg_type() != MessageType::MsgRequestVote {
+                cluster.deliver_to(from, outgoing);
+            }
+        }
+        longest = longest.max(election_ticks(&cluster, survivor));
+    }
+    let terms = cluster.status(survivor).term.get() - before;
+    assert!(terms < 50, "{terms} terms");
+    assert_eq!(longest, Ticks::default().campaign_max);
+
+    let elected = cluster.elect();
+    assert_eq!(election_ticks(&cluster, elected), Ticks::default().election_min, "the back-off has ended");
 }
 
 /// Only the write of the vote shows how fast the disks are now.

@@ -197,7 +197,9 @@ fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
     ]) {
         wait("the nodes apply entries again. Check their disks")
     } else {
-        wait("the voters have elected a leader, which takes about a second if they reach each other")
+        wait(
+            "the voters have elected a leader, which takes about a second. If it takes longer, check their links, and `tidelog_fsync_seconds` for a slow disk",
+        )
     }
 }
 
