@@ -172,6 +172,31 @@ async fn replicas_with_different_damaged_entries_repair_each_other() {
     cluster.has_event("repaired the raft log").await;
 }
 
+/// Damages the same record of `group` on the stopped `nodes`, and no entry of another group.
+///
+/// Regression: the entries of one write share a checksum. On a busy machine, the damaged record was written together with an
+/// entry of the meta group. So that group lost its majority too, and the test waited in vain.
+fn damage_only(cluster: &Cluster, group: GroupId, nodes: &[usize]) {
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let spares_others = |node: &usize| {
+        let replicas = majority::replica_evidence(&storage, &cluster.data(*node), NOW).unwrap();
+        replicas.iter().all(|replica| replica.group == group || replica.condition == Condition::Intact)
+    };
+    for record in (2..RECORDS - 1).map(text) {
+        for node in nodes {
+            cluster.damage_entry(*node, &record);
+        }
+        if nodes.iter().all(spares_others) {
+            return;
+        }
+        let damaged = format!("?{}", &record[1..]);
+        for node in nodes {
+            cluster.overwrite_from_entry(*node, &damaged, record.as_bytes());
+        }
+    }
+    panic!("each record was written together with an entry of another group");
+}
+
 /// Node 0 is down while the others acknowledge records. They are killed, and the same entry after the checkpoint
 /// is damaged on both. All nodes run again, and the two replicas have given up their repair.
 async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
@@ -184,8 +209,8 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     fill(&cluster, log, &[1, 2]).await;
     for node in [1, 2] {
         cluster.kill(node).await;
-        cluster.damage_entry(node, &text(2));
     }
+    damage_only(&cluster, group, &[1, 2]);
     for node in ALL {
         cluster.start(node).await;
     }
