@@ -370,7 +370,7 @@ pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> 
         );
     }
     // The demo is usually a first build. Line tables and the data for incremental builds would make it longer.
-    let build = cargo(["build", "--locked", "--bins"]).arguments(DEMO);
+    let build = cargo(["build", "--locked"]).arguments(DEMO);
     workspace.run(&build.variable("CARGO_INCREMENTAL", "0").variable("CARGO_PROFILE_DEV_DEBUG", "false"))?;
     workspace
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
