@@ -44,8 +44,9 @@ pub(crate) struct TestProgram {
 /// In the order of the queue. The slow tests start first, so that none of them runs alone at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
-    Integration,
-    Unit,
+    /// Integration tests, and the tests of a program, such as the enumeration of crash states.
+    Program,
+    Library,
 }
 
 /// One entry of the queue.
@@ -94,9 +95,8 @@ impl TestProgram {
         let target = text(&["target", "name"])?;
         let kinds: &Vec<JsonValue> = field(message, &["target", "kind"])?.get()?;
         let (name, kind) = match kinds.first()?.get::<String>()?.as_str() {
-            "lib" => (package.to_owned(), Kind::Unit),
-            "test" => (format!("{package}/{target}"), Kind::Integration),
-            _ => (format!("{package}/{target}"), Kind::Unit),
+            "lib" => (package.to_owned(), Kind::Library),
+            _ => (format!("{package}/{target}"), Kind::Program),
         };
         Some(Self { name, path: text(&["executable"])?.into(), folder: folder.to_owned(), kind })
     }
