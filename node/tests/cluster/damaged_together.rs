@@ -179,7 +179,12 @@ async fn replicas_with_different_damaged_entries_repair_each_other() {
 fn damage_only(cluster: &Cluster, group: GroupId, nodes: &[usize]) {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let spares_others = |node: &usize| {
-        let replicas = majority::replica_evidence(&storage, &cluster.data(*node), NOW).unwrap();
+        // The examination writes checkpoints, so it gets a copy.
+        let folder = tempfile::tempdir().unwrap();
+        let copy = folder.path().join("data");
+        let copied = std::process::Command::new("cp").arg("-a").args([&cluster.data(*node), &copy]).status();
+        assert!(copied.unwrap().success());
+        let replicas = majority::replica_evidence(&storage, &copy, NOW).unwrap();
         replicas.iter().all(|replica| replica.group == group || replica.condition == Condition::Intact)
     };
     for record in (2..RECORDS - 1).map(text) {
@@ -189,7 +194,7 @@ fn damage_only(cluster: &Cluster, group: GroupId, nodes: &[usize]) {
         if nodes.iter().all(spares_others) {
             return;
         }
-        let damaged = format!("?{}", &record[1..]);
+        let damaged = record.replacen('r', "?", 1);
         for node in nodes {
             cluster.overwrite_from_entry(*node, &damaged, record.as_bytes());
         }
