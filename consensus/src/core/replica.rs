@@ -202,7 +202,7 @@ impl Replica {
         self.raft.failed_campaigns()
     }
 
-    pub(super) const fn late_vote(&self) -> u32 {
+    pub(super) fn late_vote(&self) -> u32 {
         self.raft.late_vote()
     }
 
@@ -465,6 +465,7 @@ impl Replica {
     /// The process of `node` is gone. That wakes a leader if a member is there. A follower whose leader is there wakes, and
     /// campaigns soon.
     pub(super) fn peer_ended(&mut self, node: NodeId) {
+        self.raft.forget_late_vote_from(node);
         if self.raft.is_leader() {
             for (replica, _) in self.raft.membership.members.iter().filter(|(_, at)| **at == node) {
                 self.hibernation.wake();

@@ -119,14 +119,21 @@ impl RaftNode {
         self.timeouts.failed_campaigns(&self.raw.raft)
     }
 
-    /// The ticks of the slowest vote that has come too late in this election, or 0.
-    pub(super) const fn late_vote(&self) -> u32 {
-        self.timeouts.late_vote()
+    /// For a candidate, the ticks that a late vote has taken. Otherwise 0.
+    pub(super) fn late_vote(&self) -> u32 {
+        self.timeouts.late_vote(&self.raw.raft)
+    }
+
+    /// Stops waiting for a vote from `node`, because the connection to it is lost.
+    pub(super) fn forget_late_vote_from(&mut self, node: NodeId) {
+        for (voter, _) in self.membership.members.iter().filter(|(_, at)| **at == node) {
+            self.timeouts.forget_late_vote_of(voter.get());
+        }
     }
 
     pub(super) fn step(&mut self, message: Message) {
         let kind = message.get_msg_type();
-        self.timeouts.note_late_vote(&self.raw.raft, &message);
+        self.timeouts.note_vote(&self.raw.raft, &message);
         if let Err(error) = self.change(|raw| raw.step(message)) {
             tracing::trace!(group = self.group.get(), ?kind, %error, "raft ignored a message");
         }

@@ -41,8 +41,16 @@ pub(super) struct Timeouts {
     /// The part of a tick that the timer has not counted yet, as a share of the stretched timeout.
     uncounted: usize,
     disk_wait: DiskWait,
-    /// The ticks of the slowest vote that came after its campaign had ended. 0 once a leader is known.
-    late_vote: u32,
+    /// `None` once a leader is known, or the connection to that voter is lost.
+    late_vote: Option<LateVote>,
+}
+
+/// The last answer of a voter that has come too late for a campaign of this replica.
+#[derive(Clone, Copy, Debug)]
+struct LateVote {
+    voter: u64,
+    /// From the request to the answer.
+    ticks: u32,
 }
 
 /// The ticks in which the timer has waited for disks.
@@ -78,7 +86,7 @@ impl Timeouts {
             campaigns: 0,
             uncounted: 0,
             disk_wait: DiskWait::default(),
-            late_vote: 0,
+            late_vote: None,
         }
     }
 
@@ -95,7 +103,7 @@ impl Timeouts {
             }
             if raft.leader_id != 0 {
                 self.campaigns = 0;
-                self.late_vote = 0;
+                self.late_vote = None;
             } else if raft.state == StateRole::Candidate && self.hurried == 0 {
                 self.campaigns = self.campaigns.saturating_add(1);
             }
@@ -113,16 +121,29 @@ impl Timeouts {
         if raft.state == StateRole::Candidate { self.campaigns.saturating_sub(1) } else { 0 }
     }
 
-    /// Measures a vote that arrives after this replica has given up its campaign. Call it before raft gets the `message`.
-    pub(super) fn note_late_vote<S: Storage>(&mut self, raft: &Raft<S>, message: &Message) {
-        let is_vote = message.get_msg_type() == MessageType::MsgRequestVoteResponse;
-        if is_vote && message.term == raft.term && raft.state == StateRole::PreCandidate {
-            self.late_vote = self.late_vote.max(self.disk_wait.for_others);
+    /// Measures a vote or a refusal that comes after this replica has given up its campaign, and each later one of that voter.
+    /// So a quick refusal ends the wait. Call it before raft gets the `message`.
+    pub(super) fn note_vote<S: Storage>(&mut self, raft: &Raft<S>, message: &Message) {
+        if message.get_msg_type() != MessageType::MsgRequestVoteResponse || message.term != raft.term {
+            return;
+        }
+        let was_late = self.late_vote.is_some_and(|late| late.voter == message.from);
+        if was_late || raft.state == StateRole::PreCandidate {
+            // Before the first tick of a term, the wait is still that of the previous one.
+            let (waited_term, ..) = self.disk_wait.attempt;
+            let ticks = if waited_term == raft.term { self.disk_wait.for_others } else { 0 };
+            self.late_vote = Some(LateVote { voter: message.from, ticks });
         }
     }
 
-    pub(super) const fn late_vote(&self) -> u32 {
-        self.late_vote
+    /// Ends the wait for `voter`, because its request may be lost. raft never repeats a request.
+    pub(super) fn forget_late_vote_of(&mut self, voter: u64) {
+        self.late_vote.take_if(|late| late.voter == voter);
+    }
+
+    /// For a candidate, the ticks that a late vote has taken. Otherwise 0.
+    pub(super) fn late_vote<S: Storage>(&self, raft: &Raft<S>) -> u32 {
+        self.late_vote.filter(|_| raft.state == StateRole::Candidate).map_or(0, |late| late.ticks)
     }
 
     /// Whether the timer stands still in this tick.
@@ -141,6 +162,7 @@ impl Timeouts {
         if self.disk_wait.attempt != attempt {
             self.disk_wait = DiskWait { attempt, ..DiskWait::default() };
         }
+        let for_slower_disks = Delays::wait_after_late_vote(ticks, self.late_vote(raft));
         let wait = &mut self.disk_wait;
         if raft.leader_id == 0 && (raft.term, raft.vote) != durable_vote {
             wait.for_own_vote = wait.for_own_vote.saturating_add(1);
@@ -149,10 +171,6 @@ impl Timeouts {
         let for_equal_disks = match raft.lead_transferee {
             Some(_) => delays.write_wait(ticks),
             None => Delays::wait_for_write_of(ticks, wait.for_own_vote.saturating_sub(1)),
-        };
-        let for_slower_disks = match raft.state {
-            StateRole::Candidate => Delays::wait_after_late_vote(ticks, self.late_vote),
-            StateRole::Follower | StateRole::PreCandidate | StateRole::Leader => 0,
         };
         wait.for_others = wait.for_others.saturating_add(1);
         wait.for_others <= for_equal_disks.max(for_slower_disks)

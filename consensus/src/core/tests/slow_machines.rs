@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
 use tidelog_wire::lengths::wide;
 
 use super::super::*;
@@ -118,6 +118,55 @@ fn two_fast_candidates_do_not_take_turns_for_ever_while_the_voters_are_slow() {
     for (seed, write) in (0..12).zip([40, 80, 240].into_iter().cycle()) {
         let ticks = ticks_to_elect_with_slow_voters::<5>(seed, write);
         assert!(ticks.is_some_and(|ticks| ticks < 8 * write), "seed {seed}: {ticks:?}, writes of {write}");
+    }
+}
+
+/// Returns a cluster without a leader, a candidate that waits because of a late vote, and its voter. The voter has no request yet.
+fn candidate_after_late_vote() -> (Cluster, usize, usize) {
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
+    let candidate = (leader + 1) % 3;
+    let voter = (leader + 2) % 3;
+    cluster.isolate(voter, true);
+    cluster.propose(leader, 1, "the voter lacks this");
+    cluster.settle();
+    cluster.auto_persist = false;
+    kill(&mut cluster, leader);
+    cluster.isolate(voter, false);
+    cluster.run_until("the first campaign", |cluster| cluster.status(candidate).role == Role::Candidate);
+
+    for _ in 0..240 {
+        while cluster.persist(candidate) {}
+        cluster.run_for(1);
+    }
+    cluster.auto_persist = true;
+    while cluster.persist(voter) {}
+    cluster.cut.insert((node(candidate), node(voter)));
+    cluster.settle();
+    cluster.cut.clear();
+    assert_eq!(cluster.status(candidate).role, Role::Candidate);
+    assert!(election_ticks(&cluster, candidate) > 2 * 240);
+    (cluster, candidate, voter)
+}
+
+/// Otherwise a voter that was only paused would make the next lost request or split vote cost 20 s.
+#[test]
+fn a_candidate_stops_waiting_for_a_late_voter_that_refuses_quickly_or_loses_its_connection() {
+    for is_refused in [true, false] {
+        let (mut cluster, candidate, voter) = candidate_after_late_vote();
+        if is_refused {
+            let mut refusal = Message::default();
+            refusal.set_msg_type(MessageType::MsgRequestVoteResponse);
+            refusal.from = cluster.status(voter).replica.get();
+            refusal.to = cluster.status(candidate).replica.get();
+            refusal.term = cluster.status(candidate).term.get();
+            refusal.reject = true;
+            let message = Box::new(refusal);
+            cluster.input(candidate, Input::Message { from: node(voter), group: GROUP, message });
+        } else {
+            cluster.input(candidate, Input::PeerDown { node: node(voter) });
+        }
+        cluster.run_for(100);
+        assert_eq!(cluster.leader(), Some(candidate), "refused: {is_refused}");
     }
 }
 
