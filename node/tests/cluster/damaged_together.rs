@@ -452,12 +452,12 @@ fn flip_after(cluster: &Cluster, node: usize, log: LogId, record: usize, distanc
     file.write_at(Position(at.try_into().unwrap()), &[&[bytes[at] ^ 1]]).unwrap();
 }
 
-/// Regression: the recovery opened the logs while the raft log only referred to their last frames. A damaged frame
-/// header then cost all later batches, even in a dry run.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_recovery_keeps_the_referenced_batches_behind_a_damaged_frame() {
-    // With a damaged batch, the replica has lost state, and keeps what precedes that batch.
-    for kept in [RECORDS, 8] {
+/// A killed cluster in which node 0 has `record` only in a segment. Also returns the records that precede those of [`fill`].
+///
+/// Regression: writing once is optional for each entry. On a busy machine, the raft log had the whole batch, so the
+/// recovery restored the record that the test had damaged.
+async fn killed_with_only_a_reference_to(record: usize) -> (Cluster, LogId, Vec<String>) {
+    for _ in 0..10 {
         let mut cluster =
             Cluster::bootstrap_with(3, |config| config.tuning.limits.write_ahead_bytes = Some(1)).await;
         let log = cluster.create_channel("flights", 1).await;
@@ -475,6 +475,21 @@ async fn a_recovery_keeps_the_referenced_batches_behind_a_damaged_frame() {
         for node in ALL {
             cluster.kill(node).await;
         }
+        if cluster.find_in_raft_log(0, &text(record)).is_none() {
+            return (cluster, log, expected);
+        }
+        println!("the raft log has all of record {record}; starting another cluster");
+    }
+    panic!("no cluster has written record {record} once");
+}
+
+/// Regression: the recovery opened the logs while the raft log only referred to their last frames. A damaged frame
+/// header then cost all later batches, even in a dry run.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_keeps_the_referenced_batches_behind_a_damaged_frame() {
+    // With a damaged batch, the replica has lost state, and keeps what precedes that batch.
+    for kept in [RECORDS, 8] {
+        let (mut cluster, log, mut expected) = killed_with_only_a_reference_to(8).await;
         // That is in the header of the next frame.
         flip_after(&cluster, 0, log, 2, 30);
         if kept < RECORDS {

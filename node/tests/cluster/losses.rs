@@ -1,5 +1,7 @@
 //! Simulated data loss while a node is stopped.
 
+use std::path::PathBuf;
+
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
 use tidelog_state::cluster::events::Loss;
@@ -50,17 +52,21 @@ impl Cluster {
         self.overwrite_from_entry(number, text, b"?");
     }
 
-    /// Overwrites the raft log with `bytes`, beginning at `text`.
-    pub(crate) fn overwrite_from_entry(&self, number: usize, text: &str, bytes: &[u8]) {
+    /// The position of `text` in a node's raft log, and its file.
+    pub(crate) fn find_in_raft_log(&self, number: usize, text: &str) -> Option<(usize, PathBuf)> {
         let raft = self.data_dir(number).join("raft");
         let names = OsStorage.list(&raft).unwrap();
         let mut paths =
             names.iter().filter(|found| found.name.ends_with(".raftlog")).map(|found| raft.join(&found.name));
-        let place = paths.find_map(|path| {
+        paths.find_map(|path| {
             let bytes = tidelog_engine::storage::read_whole(&OsStorage, &path, 64 << 20).unwrap();
             Some((bytes.windows(text.len()).position(|window| window == text.as_bytes())?, path))
-        });
-        let (position, path) = place.expect("the entry is in the raft log");
+        })
+    }
+
+    /// Overwrites the raft log with `bytes`, beginning at `text`.
+    pub(crate) fn overwrite_from_entry(&self, number: usize, text: &str, bytes: &[u8]) {
+        let (position, path) = self.find_in_raft_log(number, text).expect("the entry is in the raft log");
         let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
         file.write_at(Position(position.try_into().unwrap()), &[bytes]).unwrap();
     }
