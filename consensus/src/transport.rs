@@ -4,7 +4,7 @@
 //! connection starts with a hello in each direction (`handshake`): cluster, node, incarnation, boot
 //! epoch, version. Then each node opens two streams (`frames`): control for votes and heartbeats,
 //! which has priority, and append for the rest. RPCs and bulk transfers (`bulk`) use
-//! separate streams with the lowest priority.
+//! separate streams.
 //!
 //! Sending never blocks. If the queue is full or the peer is not connected, the message is dropped
 //! and counted; raft sends it again. A lost connection is dialled again, with increasing pauses up

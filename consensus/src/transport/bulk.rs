@@ -2,9 +2,9 @@
 //!
 //! The client opens a bidirectional stream and sends a request. A bulk transfer also has a start
 //! position, so it can continue after a broken connection. The server responds with the total
-//! length and then the bytes. These streams have low priority, RPCs above transfers, so votes,
-//! heartbeats and appends overtake them. Guests may send RPCs, but cannot fetch data. RPCs
-//! have their own limits, so bulk transfers never block them.
+//! length and then the bytes. RPCs take turns with the appends, packet by packet. Transfers get the
+//! rest of the link. Guests may send RPCs, but cannot fetch data. RPCs have their own limits, so bulk
+//! transfers never block them.
 //!
 //! Not here: the content of requests, and the verification of fetched data. The callers do that.
 //!
@@ -30,10 +30,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::error::{Remote, TransportError};
-use super::frames::{broken_off, read_bytes};
+use super::frames::{self, broken_off, read_bytes};
 use super::link::LinkFacts;
 use super::network::{ANSWER_BYTES_MAX, Asker};
 use super::shared::Shared;
+use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
 /// Largest request in bytes. A dead letter may be as large as any batch. All other requests stay within
@@ -64,11 +65,11 @@ impl Kind {
         }
     }
 
-    /// RPCs are few and short, and a caller waits for each.
+    /// Priorities are strict. With a lower one than appends, an RPC would get no byte on a full link.
     const fn priority(self) -> i32 {
         match self {
             Self::Transfer => -10,
-            Self::Rpc => -5,
+            Self::Rpc => frames::priority(Lane::Append),
         }
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn lane_of(head: [u8; 4]) -> Option<Lane> {
     [Lane::Control, Lane::Append].into_iter().find(|lane| lane_head(*lane) == head)
 }
 
-/// Priority of a lane. Streams of higher priority are sent first. RPCs have -5, bulk transfers -10.
+/// Priority of a lane. Streams of higher priority are sent first. Streams of equal priority take turns.
 pub(super) const fn priority(lane: Lane) -> i32 {
     match lane {
         Lane::Control => 20,

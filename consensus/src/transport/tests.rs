@@ -2,6 +2,7 @@
 
 mod addresses;
 mod bulk_transfers;
+mod full_links;
 mod guests;
 mod hostile;
 mod killed;
