@@ -8,7 +8,12 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::storage::{DirectoryLock, Storage};
+use rustix::io::Errno;
+
+use crate::storage::{DirectoryLock, OpenMode, Storage};
+
+/// The name of the lock file.
+const NAME: &str = "lock";
 
 /// The lock was not taken. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +57,7 @@ impl fmt::Display for Holder {
 /// [`LockError::Held`] if the directory is already open, [`LockError::Io`] if the lock file cannot be
 /// opened or locked.
 pub fn take(storage: &dyn Storage, data_dir: &Path) -> Result<Box<dyn DirectoryLock>, LockError> {
-    let path = data_dir.join("lock");
+    let path = data_dir.join(NAME);
     storage.lock(&path).map_err(|source| {
         if source.kind() == ErrorKind::WouldBlock {
             LockError::Held { path, by: Holder::AnotherProcess }
@@ -62,4 +67,16 @@ pub fn take(storage: &dyn Storage, data_dir: &Path) -> Result<Box<dyn DirectoryL
             LockError::Io { path, source }
         }
     })
+}
+
+/// Checks that the file system of a locked directory still takes writes. Writes nothing, and keeps the lock.
+///
+/// # Errors
+/// The file system is read-only or has shut down, as it does after an I/O error. The lock file is open already, so opening
+/// it again needs no disk, and `EIO` can mean nothing else. Other errors prove nothing, and are ignored.
+pub fn check_writable(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
+    match storage.open(&dir.join(NAME), OpenMode::ReadWrite) {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::ROFS | Errno::IO)) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }

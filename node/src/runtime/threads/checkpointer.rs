@@ -8,7 +8,8 @@
 //!   segments stay until two checkpoints are written, and `retention.finished` may wait for a letter.
 //! - Each second it checks that the data directory is still the one that was opened. If somebody
 //!   has deleted or moved it, the node ends, because its writes would be lost
-//!   (`tidelog_consensus::raft_log::NotInPlace`).
+//!   (`tidelog_consensus::raft_log::NotInPlace`). It also ends if a file system takes no more writes.
+//!   Otherwise an idle node would count as a replica until its first write.
 //!
 //! A failed sync of a segment ends the process: the content on disk is unknown, and a second sync
 //! could report success although data was lost. After any other error only this checkpoint is
@@ -18,6 +19,8 @@
 //! (`tidelog_consensus::core`).
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,8 +28,8 @@ use crossbeam_channel::{Receiver, TryRecvError};
 use tidelog_consensus::core::{Compaction, InstallSnapshot};
 use tidelog_consensus::raft_log::{NotInPlace, RaftLog, RaftLogError};
 use tidelog_consensus::transport::Fullness;
-use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::raft_volume::RaftVolume;
+use tidelog_engine::directory::{Clock, lock};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::bytes_below;
 use tidelog_state::checkpoint::{CheckpointJob, EarlySync};
@@ -81,6 +84,12 @@ enum DiskUnknown {
     /// The data directory is gone.
     #[error(transparent)]
     NotInPlace(NotInPlace),
+    /// The data directory or the raft volume takes no writes.
+    #[error(
+        "E1293 {path}: the file system takes no writes any more: {source}; this node can store nothing, so it \
+         stops: check the disk, mount it again, then restart the node"
+    )]
+    Unwritable { path: PathBuf, source: io::Error },
 }
 
 /// The state and the connections of the checkpointer.
@@ -126,7 +135,7 @@ impl NodeThread for Checkpointer {
         if inputs.is_empty() && end == TryRecvError::Disconnected {
             return NextStep::Never;
         }
-        if let Some(lost) = self.not_in_place() {
+        if let Some(lost) = self.lost_disk() {
             self.fatal.end(&lost.to_string());
             return NextStep::Never;
         }
@@ -172,6 +181,19 @@ impl Checkpointer {
         }
         self.sync(syncs)?;
         if compacted { self.purge() } else { Ok(()) }
+    }
+
+    /// Returns an error if the node can no longer store anything in its data directory or on its raft volume.
+    fn lost_disk(&self) -> Option<DiskUnknown> {
+        if let Some(gone) = self.not_in_place() {
+            return Some(DiskUnknown::NotInPlace(gone));
+        }
+        let mut dirs =
+            std::iter::once(self.engine.dir()).chain(self.engine.raft_volume().map(RaftVolume::dir));
+        dirs.find_map(|dir| {
+            let source = lock::check_writable(self.engine.storage().as_ref(), dir).err()?;
+            Some(DiskUnknown::Unwritable { path: dir.to_path_buf(), source })
+        })
     }
 
     /// Returns an error if the data directory or the raft volume is no longer where it was opened.

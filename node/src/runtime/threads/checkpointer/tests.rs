@@ -83,6 +83,22 @@ async fn a_deleted_data_directory_ends_the_process_before_any_write() {
     assert_eq!(made.count(), 0);
 }
 
+/// Regression: the ext4 volume of an idle node became read-only. The cluster stayed healthy, and allowed the restart of
+/// another node, although this one could not have stored a record.
+#[tokio::test]
+async fn a_read_only_disk_ends_the_process_before_any_write() {
+    let ended_by = |failure| {
+        let disk = SimDisk::new(1);
+        let (engine, _) = machines_with_a_batch(&disk);
+        disk.inject(Fault::next(Operation::Open, failure).on_path("/data/lock"));
+        fatal_messages(&disk, engine, vec![CheckpointerInput::Barrier(oneshot::channel().0)])
+    };
+    for ended in [Failure::ReadOnly, Failure::Io].map(ended_by) {
+        assert!(matches!(ended.as_slice(), [message] if message.starts_with("E1293 /data:")), "{ended:?}");
+    }
+    assert_eq!(ended_by(Failure::NoHandles), Vec::<String>::new(), "another error proves nothing");
+}
+
 /// Regression: the disk refused one write, which halts one replica until it is restarted. The next
 /// sync of the fenced log was taken for a failed sync and ended the process.
 #[tokio::test]
