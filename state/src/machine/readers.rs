@@ -213,6 +213,12 @@ impl LogReaders {
         self.logs_where(|reader| !reader.refusals().is_empty())
     }
 
+    /// The logs that are open here and need a copy from another replica: the damaged and the refused ones.
+    #[must_use]
+    pub fn logs_to_repair(&self) -> Vec<LogId> {
+        self.logs_where(|reader| !reader.file_damage().is_empty() || !reader.refusals().is_empty())
+    }
+
     fn logs_where(&self, is_wanted: impl Fn(&LogReader) -> bool) -> Vec<LogId> {
         self.by_log.view().iter().filter(|(_, open)| is_wanted(&open.reader)).map(|(log, _)| *log).collect()
     }

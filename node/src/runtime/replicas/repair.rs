@@ -7,6 +7,10 @@
 //! replica repairs everything that is damaged. Damage that no other node can repair stays, and the
 //! repair is retried.
 //!
+//! Records that the disk refuses to read are repaired in the same way, if one more read fails first.
+//! They get no mark, so each read still tries the disk: if a storage network fails under all replicas,
+//! they serve the records again as soon as it returns.
+//!
 //! Not here: fetching the segments (`crate::runtime::snapshots`), and installing them
 //! (`crate::runtime::replicas`).
 
@@ -27,6 +31,7 @@ use super::error::ReplicaError;
 use super::scrubbing::{Damage, Scrubs};
 use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::executor::{Executor, is_running};
+use crate::runtime::snapshots::SnapshotManager;
 
 /// Interval between two checks for damage, and between two repairs.
 const EVERY: Duration = Duration::from_secs(5);
@@ -73,8 +78,7 @@ impl Repairs {
         let (replicas, readers) = (Arc::clone(replicas), readers.clone());
         self.task = Some(executor.start(async move {
             name_task("repair", Pace::Regular);
-            let damage = || damage_of(&logs, &readers);
-            if let Err(reason) = repair(&replicas, group, replica, damage).await {
+            if let Err(reason) = repair(&replicas, group, replica, &logs, &readers).await {
                 tracing::warn!(%group, "cannot repair damaged segments yet: {reason}");
             }
         }));
@@ -109,10 +113,16 @@ async fn repair(
     replicas: &Mutex<Replicas>,
     group: GroupId,
     replica: ReplicaId,
-    damage: impl Fn() -> Damage,
+    logs: &[LogId],
+    readers: &LogReaders,
 ) -> Result<(), ReplicaError> {
     let snapshots = Arc::clone(&replicas.lock().await.snapshots);
+    read_refused_again(&snapshots, logs, readers).await?;
+    let damage = || damage_of(logs, readers);
     let found = damage();
+    if found.is_empty() {
+        return Ok(());
+    }
     let staged = snapshots.run(move |snapshots| async move { snapshots.stage_repair(group, found).await });
     if staged.await?.is_none() {
         return Ok(());
@@ -130,10 +140,30 @@ async fn repair(
     replicas.hold_checkpoints(group, false).await
 }
 
-/// The damaged ranges of each group that has any.
+/// Reads the start of each range that the disk has refused. A read that succeeds ends the refusal.
+async fn read_refused_again(
+    snapshots: &Arc<SnapshotManager>,
+    logs: &[LogId],
+    readers: &LogReaders,
+) -> Result<(), ReplicaError> {
+    for reader in logs.iter().filter_map(|log| readers.reader(*log)) {
+        for range in reader.refusals() {
+            let reader = reader.clone();
+            let read = snapshots.run(move |snapshots| async move {
+                // After the node has ended, no file may be accessed.
+                let open = (!snapshots.is_closed()).then_some(reader).ok_or(ReplicaError::Stopping)?;
+                Ok(open.scrub(range.start, 1).ok())
+            });
+            read.await?;
+        }
+    }
+    Ok(())
+}
+
+/// The damaged and the refused ranges of each group that has any.
 fn damaged_here(catalogue: &Catalogue, readers: &LogReaders) -> BTreeMap<GroupId, Damage> {
     let mut damaged: BTreeMap<GroupId, Damage> = BTreeMap::new();
-    for log in readers.damaged_logs() {
+    for log in readers.logs_to_repair() {
         let damage = damage_of(&[log], readers);
         if let Some(group) = group_of(log, catalogue, readers).filter(|_| !damage.is_empty()) {
             damaged.entry(group).or_default().extend(damage);
@@ -149,7 +179,7 @@ fn damage_of(logs: &[LogId], readers: &LogReaders) -> Damage {
         let open = logs.iter().filter_map(|log| Some((*log, readers.reader(*log)?)));
         open.flat_map(|(log, reader)| ranges(&reader).into_iter().map(move |range| (log, range))).collect()
     };
-    let of_records = all(LogReader::damage);
+    let of_records = [all(LogReader::damage), all(LogReader::refusals)].concat();
     if of_records.is_empty() { all(LogReader::file_damage) } else { of_records }
 }
 

@@ -39,6 +39,7 @@ mod split_recovery;
 mod splits;
 mod staging;
 mod stopping_disks;
+mod unreadable;
 mod volumes;
 mod write_once;
 
