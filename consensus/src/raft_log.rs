@@ -12,6 +12,7 @@
 //!
 //! `open` syncs everything that it recovers. After a killed process the page cache may hold data
 //! that the disk does not have, and a power cut would remove entries that peers already know.
+//! After a failed sync, only writing that data again brings it to the disk.
 //!
 //! Two implementations pass the same conformance tests. Servers use [`EngineLog`], based on
 //! raft-engine. The simulator uses [`SimLog`], based on the engine's storage trait, and can crash

@@ -6,7 +6,7 @@
 //!
 //! 1. Each group has a pair of slots, each in its own sector. A change overwrites the older slot
 //!    and is synced. After a torn write the newer slot is still valid.
-//! 2. Opening reads the newer valid slot of each pair, writes it again and syncs the file, before
+//! 2. Opening reads the newer valid slot of each pair. It writes the file again and syncs it before
 //!    the votes are used. After a failed sync the page cache may hold data that no later sync would
 //!    write.
 //! 3. A crash cannot damage both slots of a pair. Such a pair is reported, and the raft log's hard
@@ -19,7 +19,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidelog_engine::storage::{File, OpenMode, Position, Storage, parent};
+use tidelog_engine::storage::{File, OpenMode, Position, Storage, parent, write_again};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, ReplicaId, Term};
 
@@ -234,16 +234,10 @@ impl Votes {
             }
             votes.next_pair = number + 1;
         }
-        votes.write_again()?;
+        let len = votes.file.len().map_err(votes.io("read the length of the votes file"))?;
+        write_again(votes.file.as_ref(), 0..len).map_err(votes.io("write the votes again"))?;
+        votes.file.sync().map_err(votes.io("sync the votes file"))?;
         Ok((votes, found))
-    }
-
-    /// Writes all votes again and syncs them. The kernel may have marked lost pages as clean.
-    fn write_again(&self) -> Result<(), VotesError> {
-        for pair in self.pairs.values() {
-            self.write(pair)?;
-        }
-        self.file.sync().map_err(self.io("sync the votes file"))
     }
 
     /// Writes the newest slot of a pair, and zeros to the rest of its sector, which must be zero.

@@ -8,22 +8,26 @@
 //!   directory.
 //! - After a failed `sync` the state of the unsynced bytes is unknown. Never call `sync` again on
 //!   that file: the kernel may have marked the pages clean.
+//! - Such pages stay readable, also for the next process, and no sync writes them. So a process
+//!   calls [`write_again`] before it syncs bytes that it has not written itself.
 //!
 //! Not here: which files exist and what they contain.
 
 mod disk_use;
+mod failed_syncs;
 pub(crate) mod handle_retry;
 pub(crate) mod io_errors;
 pub mod moving;
 pub(crate) mod open_files;
 pub mod os;
 pub(crate) mod parallel;
-pub(crate) mod salvage;
+pub mod salvage;
 pub mod sim_disk;
 pub mod sync_baseline;
 pub(crate) mod writer_files;
 
 pub use disk_use::bytes_below;
+pub use failed_syncs::write_again;
 pub use handle_retry::with_handle;
 
 use std::fmt;
@@ -104,6 +108,9 @@ pub struct FileFacts {
     /// preallocated.
     pub disk_bytes: u64,
 }
+
+/// All bytes of any file.
+pub const WHOLE_FILE: Range<u64> = 0..u64::MAX;
 
 /// Names that file systems and storage appliances create in a volume.
 const VOLUME_NAMES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -199,10 +206,10 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Asks the operating system to drop what it has cached of this file and already written to the
-    /// disk. Later reads then show what the disk has. Nothing happens if the file system has no such
-    /// cache, or does not support this.
-    fn drop_cached(&self) {}
+    /// Asks the operating system to drop what it has cached of the whole pages in `range`, unless
+    /// it still has to write them. Later reads then show what the disk has. Nothing happens if the file
+    /// system has no such cache, or does not support this.
+    fn drop_cached(&self, _range: Range<u64>) {}
 
     /// Writes `bytes` zeros from `position` on. Later writes in that range change neither the
     /// length nor the block map, so `sync` has less to write. The zeros themselves are not durable

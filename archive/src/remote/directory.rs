@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::storage::{
-    EntryKind, OpenMode, Position, Storage, create_dir_durably, is_gone, parent, read_whole,
+    EntryKind, OpenMode, Position, Storage, WHOLE_FILE, create_dir_durably, is_gone, parent, read_whole,
 };
 use tidelog_wire::lengths::wide;
 use tokio::sync::Semaphore;
@@ -85,7 +85,11 @@ impl Directory {
     fn write(&self, unfinished: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
         let file = match self.storage.open(unfinished, OpenMode::CreateNew) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                self.storage.open(unfinished, OpenMode::ReadWrite)?
+                let file = self.storage.open(unfinished, OpenMode::ReadWrite)?;
+                // Its sync may have failed. Writes to the pages that this has left could be lost: see `write_again`.
+                file.sync()?;
+                file.drop_cached(WHOLE_FILE);
+                file
             }
             created => created?,
         };

@@ -1,7 +1,7 @@
 //! The raft log of a server: one raft-engine for all groups of the node.
 //!
 //! - Opening makes everything durable before it is used. Remove files that a full disk left behind
-//!   (`left_files`), and sync the directory. Sync each file before reading it
+//!   (`left_files`), and sync the directory. Write the last batches again and sync them before reading them
 //!   (`super::watched_files`). raft-engine truncates a tail that does not verify; if that tail was
 //!   synced once, opening fails (`super::torn_tail`). Finally write and sync a non-empty batch,
 //!   because raft-engine does not sync an empty one.
@@ -166,6 +166,12 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
         let mark = SummaryMark::of(storage.as_ref(), dir, options.secret)
             .map_err(at("read or write summary-mark"))?;
+        // The prefill only saves time, so a disk that does not tell its free space gets none.
+        let options = options.for_free_space(storage.free_bytes(dir).unwrap_or(0));
+        if options.prefill_bytes == 0 {
+            // raft-engine would delete them only after the first writes, which may need their space.
+            free_reusable(storage.as_ref(), dir, None).map_err(at("delete unused files"))?;
+        }
         let (engine, tail) = open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
         let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));

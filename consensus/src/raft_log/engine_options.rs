@@ -14,7 +14,8 @@ pub struct EngineLogOptions {
     pub file_bytes: u64,
     /// Size of the log in bytes at which a purge deletes old files.
     pub purge_bytes: u64,
-    /// Bytes that are filled with zeros in advance when the log opens. 0 for none.
+    /// Bytes that are filled with zeros in advance when the log opens. 0 for none. A log does without them
+    /// unless its disk has four times as much free space.
     pub prefill_bytes: u64,
     /// Threads that read the files and truncate torn tails when the log opens. With one thread, the
     /// same files always cause the same operations in the same order.
@@ -38,6 +39,11 @@ impl EngineLogOptions {
         recovery_threads: 2,
         secret: None,
     };
+
+    /// The options for a disk with so many free bytes.
+    pub(super) const fn for_free_space(self, free_bytes: u64) -> Self {
+        if self.prefill_bytes <= free_bytes / 4 { self } else { Self { prefill_bytes: 0, ..self } }
+    }
 
     pub(super) fn config(self, dir: &Path) -> Result<Config, RaftLogError> {
         let dir_text = dir.to_str().ok_or_else(|| RaftLogError::Io {

@@ -29,7 +29,7 @@ use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use tidelog_engine::seeded;
 use tidelog_engine::storage::{
-    File, OpenMode, Position, Storage, create_dir_durably, parent, read_whole, replace_file,
+    File, OpenMode, Position, Storage, create_dir_durably, parent, read_whole, replace_file, write_again,
 };
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 use tidelog_wire::lengths::wide;
@@ -135,14 +135,13 @@ impl SimLog {
     /// cache may hold data that no later sync would write.
     fn keep_recovered(&self, bytes: &[u8]) -> io::Result<()> {
         let state = self.locked();
-        let kept = usize::try_from(state.end).ok().and_then(|end| bytes.get(..end)).unwrap_or(bytes);
-        if kept.len() < bytes.len() {
+        if state.end < wide(bytes.len()) {
             state.file.truncate(state.end)?;
         }
         if seeded!(SkipRecoveredTailSync) {
             return Ok(());
         }
-        state.file.write_at(Position::ZERO, &[kept])?;
+        write_again(state.file.as_ref(), 0..state.end)?;
         state.file.sync()?;
         self.storage.sync_dir(parent(&self.path))
     }

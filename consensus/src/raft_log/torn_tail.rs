@@ -42,6 +42,8 @@ const ZEROS: [u8; 4096] = [0; 4096];
 const LZ4: u8 = 1;
 /// The first bytes of a file. Version and alignment follow.
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
+/// Length of a file header with both of them.
+const FILE_HEADER_MAX: usize = MAGIC.len() + 16;
 /// Number of batches with entries that must follow bad bytes to prove that those were synced.
 const PROOF: usize = 2;
 
@@ -120,6 +122,24 @@ pub(super) fn was_synced(tail: &[u8], file: FileNumber, mark: SummaryMark) -> bo
     let mut with_entries = 0..PROOF.saturating_sub(1);
     Batches::of(tail, file)
         .any(|batch| mark.ends(&batch) || (batch.has_entries && with_entries.next().is_none()))
+}
+
+/// The part of the newest file whose sync may have failed: everything behind the last but one batch with entries, or
+/// from its header on. It ends at the first `bytes` that do not verify, because the rest is cut or is damage.
+pub(super) fn unproven(bytes: &[u8], file: FileNumber) -> Range<usize> {
+    let mut batches = Batches::of(bytes, file);
+    let mut next = batches.next();
+    let mut unproven = 0..bytes.len().min(FILE_HEADER_MAX);
+    let mut end_of_entries = 0;
+    while let Some(batch) = next {
+        unproven.end = bytes.len().saturating_sub(batches.rest.len());
+        if batch.has_entries {
+            unproven.start = end_of_entries;
+            end_of_entries = unproven.end;
+        }
+        next = batches.first().and_then(|_| batches.next());
+    }
+    unproven
 }
 
 /// The end of a file that has no damage.

@@ -10,7 +10,7 @@ use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::tests::{SMALL, append, entry, open_engine};
-use super::torn_tail::{FileNumber, SummaryMark, was_synced};
+use super::torn_tail::{FileNumber, SummaryMark, unproven, was_synced};
 use super::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLog, RaftLogError};
 
 /// All entries fit into one file, so it is the newest.
@@ -168,6 +168,23 @@ fn old_batches_in_a_recycled_file_prove_nothing() {
     let was_synced = |number| was_synced(&recycled, FileNumber(number), SummaryMark(None));
     assert!(!was_synced(number + 1));
     assert!(was_synced(number));
+}
+
+/// A file system that copies on write needs space for each byte that a start writes again.
+#[test]
+fn only_the_last_batch_with_entries_or_a_lone_header_is_unproven() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
+    (1..=20).for_each(|index| write(&log, index));
+    drop(log);
+    let whole = bytes(&newest(dir.path()));
+    let end = unproven(&whole, FileNumber(1));
+    assert!((place_of(dir.path(), 19)..place_of(dir.path(), 20)).contains(&end.start), "{end:?}");
+    assert_eq!(end.end, whole.len());
+
+    let header = bytes(&dir.path().join("raft/0000000000000001.rewrite"));
+    assert!(!header.is_empty());
+    assert_eq!(unproven(&header, FileNumber(1)), 0..header.len());
 }
 
 proptest! {

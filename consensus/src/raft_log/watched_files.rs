@@ -3,7 +3,8 @@
 //! 1. A failed sync goes to a [`SyncPolicy`]. In a server it ends the process: the kernel may have
 //!    marked lost pages as clean, so going on would acknowledge lost data.
 //! 2. After a creation, rename or removal the directory is synced. A file opened for writing is
-//!    synced first, so that recovery reads only data that survives a power cut.
+//!    synced first, so that recovery reads only data that survives a power cut. While the log opens,
+//!    its last batches are written again before that, because their sync may have failed.
 //! 3. While the log opens, a file with a read error is not truncated. raft-engine would treat any
 //!    error at the end of its newest file as a torn tail.
 //! 4. While the log opens, synced data is not truncated (`super::torn_tail`).
@@ -26,12 +27,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
-use tidelog_engine::storage::{Storage, is_gone, parent, with_handle};
-use tidelog_wire::lengths::wide;
+use tidelog_engine::storage::salvage::Salvage;
+use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_gone, parent, with_handle, write_again};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::early_syncs::{self, EarlySyncs};
 use super::placed::{NotInPlace, Placed, Truncated};
-use super::torn_tail::{FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, empty_batch_behind, was_synced};
+use super::torn_tail::{
+    FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, empty_batch_behind, unproven, was_synced,
+};
 
 /// Runs the syncs of the raft log, and handles failures.
 pub trait SyncPolicy: fmt::Debug + Send + Sync + 'static {
@@ -187,6 +191,21 @@ impl<F: FileSystem> WatchedFiles<F> {
         let (files, inner, policy) = (Arc::clone(&self.files), Arc::new(inner), Arc::clone(&self.policy));
         let placed = Arc::new(Placed::at(&self.storage, path));
         WatchedHandle { files, inner, path: path.to_path_buf(), placed, policy, refusal }
+    }
+
+    /// Writes the last batches of the file at `path` again. Older files need none of this: a failed sync ends the
+    /// process, so their successor proves a successful one.
+    fn write_end_again(&self, path: &Path) -> io::Result<()> {
+        let number = Queue::BOTH.into_iter().find_map(|queue| FileNumber::of(name_of(path), queue));
+        let Some(number) = number else { return Ok(()) };
+        let storage = self.storage.as_ref();
+        let file = Salvage::new(with_handle(storage, || storage.open(path, OpenMode::ReadWrite))?);
+        let len = file.len()?;
+        if len > wide(TAIL_BYTES_MAX) {
+            return write_again(&file, 0..len);
+        }
+        let batches = unproven(&file.read(Position::ZERO, narrow(len))?, number);
+        write_again(&file, wide(batches.start)..wide(batches.end))
     }
 
     fn sync_dir_of(&self, path: &Path) -> io::Result<()> {
@@ -381,6 +400,10 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
         let opened = with_handle(self.storage.as_ref(), || self.files.open(path, permission))?;
         let handle = self.handle(path, opened);
         match permission {
+            Permission::ReadWrite if self.opening.is_under_way() => {
+                self.write_end_again(path)?;
+                handle.sync()?;
+            }
             Permission::ReadWrite => handle.sync()?,
             Permission::ReadOnly => {}
         }
@@ -438,7 +461,6 @@ mod tests {
     use raft_engine::env::DefaultFileSystem;
     use tidelog_engine::storage::os::OsStorage;
     use tidelog_engine::storage::sim_disk::SimDisk;
-    use tidelog_engine::storage::{File, OpenMode};
 
     use super::*;
 

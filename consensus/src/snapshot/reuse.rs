@@ -3,8 +3,8 @@
 //! For each file of the manifest, the cheapest safe source is used:
 //! 1. The complete file in staging. It was verified when it was staged, and is verified again after
 //!    a restart.
-//! 2. The sealed segment in the log, if length, header and footer match. It is synced and used in
-//!    place.
+//! 2. The sealed segment in the log, if length, header and footer match. It is used in place. Unless
+//!    this node's checkpoint covers it, it is written again, synced and verified first.
 //! 3. The first part of the file, in staging or in the log. The longer one is kept or copied. So
 //!    for an active segment, only the missing tail is fetched.
 //! 4. Otherwise the whole file is fetched.
@@ -18,7 +18,7 @@
 use std::sync::Arc;
 
 use tidelog_engine::replica::LogState;
-use tidelog_engine::storage::{File, OpenMode, Position};
+use tidelog_engine::storage::{File, OpenMode, Position, write_again};
 use tidelog_wire::lengths::wide;
 
 use super::error::{SnapshotError, io, unsynced};
@@ -66,18 +66,17 @@ pub(super) fn find_local(
         staging.rename(&whole, &part)?;
     }
     let in_place = staging.open(&staging.place(owner.log, wanted.base), OpenMode::Read)?;
+    let is_checkpointed = committed.is_some_and(|state| wanted.base < state.sealed_end());
     if trust_own
         && let Some(held) = &in_place
         && is_same_sealed(&**held, owner, wanted)
+        && (is_checkpointed || is_whole_after_sync(staging, &**held, owner, wanted)?)
     {
-        // Only checkpoints sync segments, and this replica may have no checkpoint that covers this
-        // one.
-        staging.sync_in_place(owner.log, wanted.base)?;
         return Ok(LocalFile::InPlace);
     }
     let own = in_place.filter(|held| trust_own && begins_as(&**held, owner, wanted));
     let committed_bytes = match committed {
-        Some(state) if wanted.base < state.sealed_end() => u64::MAX,
+        Some(_) if is_checkpointed => u64::MAX,
         Some(state) if wanted.base == state.active_base => state.active_position.get(),
         _ => 0,
     };
@@ -87,6 +86,7 @@ pub(super) fn find_local(
     if let Some(file) = staging.open(&part, OpenMode::ReadWrite)? {
         let length = file.len().map_err(io(&part, "get the file length"))?;
         if length <= wanted.length && length >= own_length {
+            write_again(&*file, 0..length).map_err(io(&part, "write the file again"))?;
             return Ok(LocalFile::Part(Part { file, length }));
         }
         drop(file);
@@ -98,6 +98,18 @@ pub(super) fn find_local(
         None => 0,
     };
     Ok(LocalFile::Part(Part { file, length }))
+}
+
+/// Makes a segment in its log durable, which otherwise only a checkpoint does. Returns whether it is `wanted` then. After
+/// a failed sync, the cache may have dropped pages that the disk lacks.
+fn is_whole_after_sync(
+    staging: &Staging,
+    held: &dyn File,
+    owner: Owner,
+    wanted: &SegmentFile,
+) -> Result<bool, SnapshotError> {
+    staging.sync_in_place(owner.log, wanted.base)?;
+    Ok(verify(held, &staging.place(owner.log, wanted.base), owner, wanted).is_ok())
 }
 
 /// Truncates an invalid file to its valid first part, so that only the rest is fetched again. Returns the

@@ -8,8 +8,8 @@
 //! | `<generation>-<partition>-<base>.seg` | a complete file, verified and synced |
 //!
 //! After a crash, a `.part` may have any content. It is verified completely before it becomes a
-//! `.seg`. A `.seg` of an older manifest is verified again, or continued. Files with other names
-//! are removed.
+//! `.seg`. The bytes of earlier attempts are also written again, because their sync may have failed.
+//! A `.seg` of an older manifest is verified again, or continued. Files with other names are removed.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::segment;
-use tidelog_engine::storage::{File, OpenMode, Storage, create_dir_durably, read_whole, replace_file};
+use tidelog_engine::storage::salvage::Salvage;
+use tidelog_engine::storage::{
+    File, OpenMode, Storage, create_dir_durably, read_whole, replace_file, write_again,
+};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition};
 
@@ -60,10 +63,13 @@ impl Staging {
         place(&self.data_dir, log, base)
     }
 
-    /// Syncs a segment in its log, with all directories above it.
+    /// Writes a segment in its log again and syncs it, with all directories above it.
     pub(super) fn sync_in_place(&self, log: LogId, base: Offset) -> Result<(), SnapshotError> {
         let path = self.place(log, base);
         let file = self.storage.open(&path, OpenMode::ReadWrite).map_err(io(&path, "open the file"))?;
+        let file = Salvage::new(file);
+        let length = file.len().map_err(io(&path, "get the file length"))?;
+        write_again(&file, 0..length).map_err(io(&path, "write the file again"))?;
         file.sync().map_err(unsynced(&path))?;
         let dir = log_dir(&self.data_dir, log);
         create_dir_durably(&*self.storage, &self.data_dir, &dir).map_err(unsynced(&dir))?;

@@ -15,7 +15,9 @@ use super::table::{self, CheckpointAction, Row, Seen};
 use super::{CHECKPOINT_BYTES_MAX, Checkpoint, CheckpointFault, EntryId};
 use crate::invariants::BrokenLog;
 use crate::storage::io_errors::if_there;
-use crate::storage::{EntryKind, OpenMode, Storage, create_dir_durably, read_whole, replace_file};
+use crate::storage::{
+    EntryKind, OpenMode, Storage, WHOLE_FILE, create_dir_durably, read_whole, replace_file,
+};
 
 /// Checkpoints kept per group.
 pub(crate) const KEPT: usize = 2;
@@ -260,7 +262,7 @@ pub(crate) fn verify(
     for entry in list(storage, &dir)?.into_iter().take(KEPT) {
         let path = dir.join(file_name(entry));
         if let Ok(file) = storage.open(&path, OpenMode::Read) {
-            file.drop_cached();
+            file.drop_cached(WHOLE_FILE);
             verified.bytes = verified.bytes.saturating_add(file.len().unwrap_or(0));
         }
         match read(storage, &dir, group, entry) {

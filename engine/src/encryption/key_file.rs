@@ -11,7 +11,7 @@ use tidelog_wire::ids::Generation;
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 
 use crate::storage::io_errors::{if_there, is_refusal};
-use crate::storage::{OpenMode, Storage, read_whole, replace_file};
+use crate::storage::{OpenMode, Storage, read_whole, replace_file, write_again};
 
 /// The magic and the version of the format.
 const START: &[u8; 8] = b"TLOGKEY1";
@@ -116,7 +116,9 @@ pub fn write(storage: &dyn Storage, dir: &Path, key: &WrappedKey) -> io::Result<
         None => replace_file(storage, &path, &encode(key)),
         // An operator may have copied the file here, or a crash came before the sync of its name.
         Some(found) if found == *key => {
-            storage.open(&path, OpenMode::ReadWrite)?.sync()?;
+            let file = storage.open(&path, OpenMode::ReadWrite)?;
+            write_again(file.as_ref(), 0..file.len()?)?;
+            file.sync()?;
             storage.sync_dir(dir)
         }
         Some(_) => {

@@ -1,11 +1,15 @@
 //! The formats against an independent implementation, and against changed bytes.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use tidelog_wire::batch::{Batch, BatchError, BatchLimits, CHAIN_FROM, PREFIX_BYTES};
 use tidelog_wire::ids::{LeaderEpoch, Offset};
 use tidelog_wire::records::{Records, instead_of_removed};
 
 use super::*;
+use crate::storage::sim_disk::{Crash, SimDisk};
+use crate::storage::{OpenMode, Position};
 
 /// A line that `vectors.py` has printed. Stored data depends on these bytes, so they never change.
 fn vector(name: &str) -> Bytes {
@@ -118,4 +122,19 @@ fn master_keys_are_lines_of_base64_that_no_message_repeats() {
     for (text, line) in [(String::new(), 1), (format!("{line}\nc2hvcnQ="), 2), (format!("{line}!"), 1)] {
         assert_eq!(MasterKeys::parse(text.as_bytes()), Err(KeyError::MasterKeyText { line }));
     }
+}
+
+/// Regression: an operator copied a key file into its directory, and the disk failed to write it. The key counted as
+/// durable after one more sync, and a power cut then destroyed it.
+#[test]
+fn a_key_file_that_a_failed_sync_has_left_is_written_again() {
+    let (disk, dir, key) = (SimDisk::new(1), Path::new("/"), wrapped());
+    let copy = disk.storage().open(&dir.join(key_file::name(&key)), OpenMode::CreateNew).unwrap();
+    copy.write_at(Position::ZERO, &[&key_file::encode(&key)]).unwrap();
+    disk.crash(Crash::FailedSyncs);
+
+    key_file::write(disk.storage().as_ref(), dir, &key).unwrap();
+    disk.crash(Crash::LoseUnsynced);
+
+    assert_eq!(key_file::read_all(disk.storage().as_ref(), dir).unwrap().keys, [key]);
 }

@@ -16,6 +16,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -251,9 +253,12 @@ impl File for OsFile {
         self.file.sync_data()
     }
 
-    fn drop_cached(&self) {
+    fn drop_cached(&self, range: Range<u64>) {
+        let Some(len) = NonZeroU64::new(range.end.saturating_sub(range.start)) else { return };
+        // The call refuses a length above `i64::MAX`. Without one, it reaches to the end of the file.
+        let len = Some(len).filter(|len| i64::try_from(len.get()).is_ok());
         // Only advice: after an error, reads may return cached bytes, as they always do.
-        rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed).unwrap_or_default();
+        rustix::fs::fadvise(&self.file, range.start, len, Advice::DontNeed).unwrap_or_default();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads a segment file from a disk that returns errors for some of its blocks.
+//! Reads a file from a disk that returns errors for some of its blocks.
 //!
 //! If a read fails, it is repeated block by block. Blocks that still fail are recorded and filled
 //! with a pattern. No frame, header or footer verifies over that pattern unless the original bytes
@@ -19,7 +19,7 @@ use crate::locks::{Arc, Mutex, locked};
 
 /// Unit in which a failed read is repeated: the smallest block that a device reports as readable or
 /// not.
-const BLOCK: u64 = 4 << 10;
+pub(super) const BLOCK: u64 = 4 << 10;
 
 /// Limit of recorded ranges per file. Beyond it, the last range is extended to cover new ones.
 const RANGES_MAX: usize = 1_024;
@@ -29,7 +29,7 @@ const PATTERN: u8 = 0xa5;
 
 /// A file whose unreadable blocks are replaced by a pattern.
 #[derive(Debug)]
-pub(crate) struct Salvage {
+pub struct Salvage {
     file: Arc<dyn File>,
     refused: Mutex<Refused>,
 }
@@ -42,7 +42,9 @@ struct Refused {
 }
 
 impl Salvage {
-    pub(crate) fn new(file: Arc<dyn File>) -> Self {
+    /// Wraps `file`. No block is known to be unreadable yet.
+    #[must_use]
+    pub fn new(file: Arc<dyn File>) -> Self {
         Self { file, refused: Mutex::default() }
     }
 
@@ -131,8 +133,8 @@ impl File for Salvage {
         self.file.sync()
     }
 
-    fn drop_cached(&self) {
-        self.file.drop_cached();
+    fn drop_cached(&self, range: Range<u64>) {
+        self.file.drop_cached(range);
     }
 
     fn refused(&self, range: Range<u64>) -> Option<String> {

@@ -47,6 +47,9 @@ pub enum Crash {
     /// Only the process. The cache survives, so a new process reads all writes, but no more of them
     /// are durable than before.
     ProcessOnly,
+    /// Only the process, after a sync of each file has failed. A new process reads all writes, but no
+    /// sync makes them durable unless [`write_again`](super::write_again) comes first.
+    FailedSyncs,
     /// The machine. All unsynced changes are lost.
     LoseUnsynced,
     /// The machine. Each unsynced write is lost, torn or kept, in any order between syncs. Lengths
@@ -129,6 +132,10 @@ impl SimDisk {
         let mut state = self.state();
         match crash {
             Crash::ProcessOnly => state.end_session(),
+            Crash::FailedSyncs => {
+                state.names.fail_syncs();
+                state.end_session();
+            }
             Crash::LoseUnsynced => state.cut(Style::LoseAll, &mut Chance::new(0)),
             Crash::PowerCut { seed } => {
                 let mut chance = Chance::new(seed);

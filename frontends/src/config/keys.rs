@@ -225,7 +225,7 @@ settings! {
     apply_version_max: Option<u64> = "raft.apply_version_max", "", Optional(Number { min: 1, max: 65_535 });
     #[doc = "If one write has at least this many bytes of batches for a partition, they go only into its segment, and not also into the raft log. That halves their load on the disk. It applies to raft groups with several voters, because another node must supply a damaged batch. Empty: each batch is written twice."]
     write_ahead_bytes: Option<u64> = "raft.write_ahead_bytes", "256KiB", Optional(Bytes { min: 1, max: 1 << 30 });
-    #[doc = "Bytes of the raft log that a node fills with zeros in advance, so that its first syncs are as fast as later ones. Lower it only for a short-lived node, such as that of a test."]
+    #[doc = "Bytes of the raft log that a node fills with zeros in advance, so that its first syncs are as fast as later ones. A start with less than four times as much free space fills nothing. Lower it only for a short-lived node, such as that of a test."]
     prefill_bytes: u64 = "raft.prefill", "64MiB", Bytes { min: 0, max: 64 << 20 };
     #[doc = "Most raft groups that the node applies at the same time. If empty, half of the processors, from 1 to 16."]
     apply_threads: Option<u64> = "raft.apply_threads", "", Optional(Number { min: 1, max: 256 });

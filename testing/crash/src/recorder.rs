@@ -9,6 +9,7 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -168,6 +169,12 @@ impl<P: Debug + Send + Sync + 'static> File for Recorded<P> {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.recorder.take(|| Operation::Truncate { handle: self.handle, len }, || self.file.truncate(len))
+    }
+
+    fn drop_cached(&self, range: Range<u64>) {
+        let mut trace = self.recorder.trace();
+        self.file.drop_cached(range.clone());
+        trace.operations.push(Operation::DropCached { handle: self.handle, range });
     }
 
     fn sync(&self) -> io::Result<()> {

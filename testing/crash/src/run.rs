@@ -154,11 +154,13 @@ impl<S: Scenario> Unit<'_, S> {
         tally.exhausted = u64::from(choices.exhaustive);
         // A crash of only the process loses nothing at first. Unsynced data may still be lost in a
         // later power failure.
-        for choice in std::iter::once(Choice::Process).chain(choices.all) {
+        let failed_syncs = self.trace.syncs_after(self.point).then_some(Choice::FailedSyncs);
+        for choice in std::iter::once(Choice::Process).chain(failed_syncs).chain(choices.all) {
             let crashed = choice.crash(&disk);
             let image = crashed.fingerprint();
             let process_only = choice == Choice::Process;
-            if !process_only && !tally.images.insert(image) {
+            let keeps_cache = process_only || choice == Choice::FailedSyncs;
+            if !keeps_cache && !tally.images.insert(image) {
                 continue;
             }
             tally.tried = tally.tried.saturating_add(1);

@@ -16,6 +16,8 @@ pub(crate) enum Choice {
     Seed(u64),
     /// Only the process dies. The page cache remains, and no further data becomes durable.
     Process,
+    /// The same after a failed sync of each file: later syncs do not write what the page cache has now.
+    FailedSyncs,
 }
 
 impl Choice {
@@ -27,6 +29,7 @@ impl Choice {
             Self::Explicit(path) => drop(crashed.crash_choosing(path)),
             Self::Seed(seed) => crashed.crash(Crash::PowerCut { seed: *seed }),
             Self::Process => crashed.crash(Crash::ProcessOnly),
+            Self::FailedSyncs => crashed.crash(Crash::FailedSyncs),
         }
         crashed
     }
@@ -38,6 +41,7 @@ impl fmt::Display for Choice {
             Self::Lose => out.write_str("lose"),
             Self::Seed(seed) => write!(out, "seed={seed}"),
             Self::Process => out.write_str("process"),
+            Self::FailedSyncs => out.write_str("failed-syncs"),
             Self::Explicit(path) => {
                 let path: Vec<String> = path.iter().map(u32::to_string).collect();
                 write!(out, "choices={}", path.join("."))
@@ -50,11 +54,15 @@ impl FromStr for Choice {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("`{text}` is not a crash: expected lose, process, seed=NUMBER or choices=0.1.0");
+        let wrong = || {
+            format!(
+                "`{text}` is not a crash: expected lose, process, failed-syncs, seed=NUMBER or choices=0.1.0"
+            )
+        };
         match text.split_once('=') {
             None if text == "lose" => Ok(Self::Lose),
             None if text == "process" => Ok(Self::Process),
+            None if text == "failed-syncs" => Ok(Self::FailedSyncs),
             Some(("seed", seed)) => seed.parse().map(Self::Seed).map_err(|_| wrong()),
             Some(("choices", "")) => Ok(Self::Explicit(Vec::new())),
             Some(("choices", path)) => {
@@ -146,6 +154,7 @@ mod tests {
         for choice in [
             Choice::Lose,
             Choice::Process,
+            Choice::FailedSyncs,
             Choice::Seed(7),
             Choice::Explicit(vec![]),
             Choice::Explicit(vec![0, 3, 1]),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -34,6 +35,11 @@ pub(crate) enum Operation {
         len: u64,
     },
     Sync(Handle),
+    /// The cache dropped a range of a file.
+    DropCached {
+        handle: Handle,
+        range: Range<u64>,
+    },
     /// A directory was created, together with missing parents.
     CreateDir(PathBuf),
     /// An empty directory was removed.
@@ -54,7 +60,7 @@ impl Operation {
         if let Self::Open { mode, .. } = self {
             return matches!(mode, OpenMode::CreateNew);
         }
-        !matches!(self, Self::Close(_))
+        !matches!(self, Self::Close(_) | Self::DropCached { .. })
     }
 }
 
@@ -74,6 +80,12 @@ impl<P> Trace<P> {
     pub(crate) fn points(&self) -> Vec<usize> {
         let changing = (1..).zip(&self.operations).filter(|(_, operation)| operation.changes());
         std::iter::once(0).chain(changing.map(|(number, _)| number)).collect()
+    }
+
+    /// Whether the next change after `point` operations is the sync of a file.
+    pub(crate) fn syncs_after(&self, point: usize) -> bool {
+        let next = self.operations.iter().skip(point).find(|operation| operation.changes());
+        matches!(next, Some(Operation::Sync(_)))
     }
 
     /// Returns the guarantee after `point` operations. If several guarantees follow one operation,
@@ -114,6 +126,9 @@ impl<P> Trace<P> {
             }
             Operation::Truncate { handle, len } => format!("set the length of {} to {len}", path(handle)),
             Operation::Sync(handle) => format!("sync {}", path(handle)),
+            Operation::DropCached { handle, range } => {
+                format!("drop {range:?} of {} from the cache", path(handle))
+            }
             Operation::CreateDir(dir) => format!("create directory {}", dir.display()),
             Operation::RemoveDir(dir) => format!("remove directory {}", dir.display()),
             Operation::Rename { from, to } => format!("rename {} to {}", from.display(), to.display()),
@@ -154,6 +169,9 @@ impl Player {
             Operation::Write { handle, position, bytes } => self.file(*handle)?.write_at(*position, &[bytes]),
             Operation::Truncate { handle, len } => self.file(*handle)?.truncate(*len),
             Operation::Sync(handle) => self.file(*handle)?.sync(),
+            Operation::DropCached { handle, range } => {
+                self.file(*handle).map(|file| file.drop_cached(range.clone()))
+            }
             Operation::CreateDir(dir) => self.disk.create_dir(dir),
             Operation::RemoveDir(dir) => self.disk.remove_dir(dir),
             Operation::Rename { from, to } => self.disk.rename(from, to),

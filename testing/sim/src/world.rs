@@ -514,7 +514,7 @@ impl World {
         drop(remains);
         let Some(running) = running else { return };
         self.record_dropped(node, None);
-        if crash == Crash::ProcessOnly {
+        if matches!(crash, Crash::ProcessOnly | Crash::FailedSyncs) {
             self.reset_connections(node);
         }
         for write in running.persists.iter().flat_map(|persist| &persist.writes) {

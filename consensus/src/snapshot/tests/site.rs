@@ -241,11 +241,15 @@ impl Leader {
 
     /// Fetches the whole snapshot.
     pub(super) fn fetch(&self, site: &Site) -> Result<StagedSnapshot, SnapshotError> {
-        let mut fetcher = self.fetcher(site);
+        self.finish(&mut self.fetcher(site))
+    }
+
+    /// Serves `fetcher` until it has the whole snapshot.
+    pub(super) fn finish(&self, fetcher: &mut Fetcher) -> Result<StagedSnapshot, SnapshotError> {
         for _ in 0..1_000 {
             match fetcher.next_step()? {
                 Next::Staged(staged) => return Ok(staged),
-                ask @ Next::Ask { .. } => self.serve(&mut fetcher, &ask, u64::MAX)?,
+                ask @ Next::Ask { .. } => self.serve(fetcher, &ask, u64::MAX)?,
             }
         }
         panic!("the fetch never ends");

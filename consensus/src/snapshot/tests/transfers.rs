@@ -2,7 +2,8 @@
 //! continues.
 
 use tidelog_engine::log::AppendStamp;
-use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_engine::storage::Position;
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation};
 use tidelog_wire::ids::{LeaderEpoch, Offset, RaftIndex, TimestampMs};
 
 use super::super::*;
@@ -111,6 +112,61 @@ fn a_segment_reused_in_place_survives_a_power_cut_after_the_installation() {
             assert_eq!(follower.bytes(&follower.dir.join(&path)), theirs, "{path}");
         }
     }
+}
+
+/// Regression: the sync of a follower's segments failed, and its replica did not open them again. A snapshot reused
+/// them from the page cache, and the next power cut left holes in them.
+#[test]
+fn a_segment_that_a_failed_sync_has_left_is_written_again_before_its_reuse() {
+    let leader = Leader::new();
+    let mut follower = leader.follower(5);
+    follower.append(5, 40);
+    let mut fetcher = leader.fetcher(&follower);
+    follower.disk.crash(Crash::FailedSyncs);
+
+    let staged = leader.finish(&mut fetcher).unwrap();
+    follower.disk.crash(Crash::LoseUnsynced);
+
+    assert!(staged.reused.len() > 3);
+    for (log, base) in staged.reused {
+        let path = staging::place(&follower.dir, log, base);
+        assert!(follower.bytes(&path) == leader.site.bytes(&path), "{} differs", path.display());
+    }
+}
+
+/// The cache may drop a page of a failed sync at any time. The file then has its header and its footer, but not all frames.
+#[test]
+fn a_segment_that_no_checkpoint_covers_is_reused_only_if_it_verifies() {
+    let leader = Leader::new();
+    let mut follower = leader.follower(5);
+    follower.append(5, 40);
+    let base = leader.manifest.logs[0].files[2].base;
+    follower.disk.flip_bit(&staging::place(&follower.dir, log(0), base), Position(1_000), 0).unwrap();
+
+    let staged = leader.fetch(&follower).unwrap();
+
+    assert!(staged.reused.len() > 3 && !staged.reused.contains(&(log(0), base)), "{:?}", staged.reused);
+}
+
+/// Regression: the sync of a fetched segment failed, and the process ended. The next one verified the file in the
+/// page cache and synced it, which wrote nothing. A power cut after the installation lost its records.
+#[test]
+fn a_fetched_segment_whose_sync_has_failed_is_written_again() {
+    let leader = Leader::new();
+    let mut follower = Site::format(1);
+    follower.disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(".part"));
+    assert!(leader.fetch(&follower).unwrap_err().leaves_disk_unknown());
+    follower.close();
+    follower.disk.crash(Crash::ProcessOnly);
+    follower.open();
+
+    leader.fetch(&follower).unwrap();
+    follower.disk.crash(Crash::LoseUnsynced);
+
+    let (log, first) = leader.manifest.files().next().unwrap();
+    let staging = staging::Staging::new(follower.disk.storage(), &follower.dir, leader.metadata.group);
+    let staged = follower.bytes(&staging.path(log, first.base, staging::Kind::Whole));
+    assert!(staged == leader.site.bytes(&staging.place(log, first.base)), "the segments differ");
 }
 
 #[test]

@@ -29,7 +29,7 @@ use crate::segment::state::SegmentState;
 use crate::segment::stored::BatchFacts;
 use crate::storage::io_errors::is_refusal;
 use crate::storage::open_files::OpenSegment;
-use crate::storage::{File, Position};
+use crate::storage::{File, Position, WHOLE_FILE};
 use crate::transactions::{LogTransactions, Outcomes};
 
 /// Limit of bytes returned by one read, unless a single batch is larger.
@@ -612,7 +612,7 @@ impl LogReader {
         let is_synced = segment.facts().unsynced.is_none();
         // If the file cannot be opened, the next read reports it.
         if let Some(open) = is_synced.then(|| self.shared.open_segment(segment).ok()).flatten() {
-            open.file.drop_cached();
+            open.file.drop_cached(WHOLE_FILE);
         }
     }
 

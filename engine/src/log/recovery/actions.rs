@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
-use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::lengths::wide;
 
 use super::report::{LogRecovery, Phase, Stopwatch};
 use crate::classifier::scan::{Gap, Piece, Scan};
@@ -20,14 +20,11 @@ use crate::seeded;
 use crate::segment::LogTag;
 use crate::segment::footer::{FOOTER_BYTES, Footer, FooterFault, IndexEntry};
 use crate::segment::frame::FrameFault;
-use crate::segment::header::SegmentHeader;
+use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_sealed;
 use crate::segment::walk::Walked;
 use crate::storage::salvage::Salvage;
-use crate::storage::{File, Position, is_zeros, sync_parents};
-
-/// Bytes per read or write.
-const STEP: u64 = 64 << 10;
+use crate::storage::{File, Position, is_zeros, sync_parents, write_again};
 
 /// A recovered log.
 #[derive(Debug)]
@@ -286,13 +283,16 @@ impl<'a> Recovery<'a> {
         from: Position,
         to: Position,
     ) -> Result<(), LogError> {
+        // The header is written with the first frame, so it is no more durable.
+        let from = if from <= FIRST_FRAME { Position::ZERO } else { from };
         // An empty range contains nothing new.
         if from >= to || seeded!(SkipKeptDataSync) {
             return Ok(());
         }
         let before = self.stopwatch.enter(Phase::Sync);
         let io = |action| move |source| failed(&found.path, action, source);
-        write_again(&found.file, from, to).map_err(io("write again what was recovered of"))?;
+        write_again(found.file.as_ref(), from.get()..to.get())
+            .map_err(io("write again what was recovered of"))?;
         found.file.sync().map_err(io("sync the recovered"))?;
         self.stopwatch.enter(before);
         Ok(())
@@ -350,22 +350,6 @@ impl<'a> Recovery<'a> {
         let Self { segments, damage, report, trimmed, replay, .. } = self;
         Ok(Recovered { standing, segments, active, replay, damage, report, trimmed })
     }
-}
-
-/// Reads the bytes between two positions and writes them again. Skips unreadable blocks: the
-/// pattern that replaces them in memory must never be written.
-fn write_again(file: &Salvage, from: Position, to: Position) -> io::Result<()> {
-    let mut at = from.get();
-    while at < to.get() {
-        let step = (to.get() - at).min(STEP);
-        let mut bytes = vec![0; narrow(step)];
-        file.read_at(Position(at), &mut bytes)?;
-        if file.refused(at..at + step).is_none() {
-            file.write_at(Position(at), &[&bytes])?;
-        }
-        at += step;
-    }
-    Ok(())
 }
 
 pub(crate) fn failed(path: &Path, action: &'static str, source: io::Error) -> LogError {

@@ -18,6 +18,7 @@
 
 use std::io::{self, ErrorKind};
 use std::ops::Deref;
+use std::ops::Range;
 
 use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::{narrow, wide};
@@ -234,8 +235,8 @@ impl File for BufferedFile {
         self.file.sync()
     }
 
-    fn drop_cached(&self) {
-        self.file.drop_cached();
+    fn drop_cached(&self, range: Range<u64>) {
+        self.file.drop_cached(range);
     }
 }
 

@@ -17,7 +17,7 @@ use crate::segment::header::SEGMENT_HEADER_BYTES;
 use crate::storage::io_errors::if_there;
 use crate::storage::moving::move_to;
 use crate::storage::salvage::Salvage;
-use crate::storage::{File, OpenMode, Position, Storage, create_dir_durably, is_zeros, parent};
+use crate::storage::{File, OpenMode, Position, Storage, WHOLE_FILE, create_dir_durably, is_zeros, parent};
 
 /// Bytes copied per step.
 const STEP_BYTES: u64 = 1 << 20;
@@ -69,14 +69,14 @@ impl Work<'_> {
                 self.back_up(path, &range, "invalid segment header, which was rewritten")?;
                 let file = self.open(path)?;
                 file.write_at(Position::ZERO, &[bytes]).map_err(failed(path, "write the header of"))?;
-                file.sync().map_err(failed(path, "sync"))?;
+                sync_repaired(file.as_ref(), path)?;
             }
             Action::Fill { bytes, from, .. } => {
                 self.back_up(path, bytes, "bytes that do not verify, which were replaced from another copy")?;
                 let file = self.open(path)?;
                 let copy = self.storage.open(from, OpenMode::Read).map_err(failed(from, "open"))?;
                 copy_range(copy.as_ref(), file.as_ref(), bytes).map_err(failed(path, "fill a hole of"))?;
-                file.sync().map_err(failed(path, "sync"))?;
+                sync_repaired(file.as_ref(), path)?;
             }
             Action::Seal { at, bytes } => {
                 self.back_up(path, &(*at..u64::MAX), "index or footer that do not match the frames")?;
@@ -84,13 +84,13 @@ impl Work<'_> {
                 file.write_at(Position(*at), &[bytes]).map_err(failed(path, "write the footer of"))?;
                 let end = at.saturating_add(wide(bytes.len()));
                 file.truncate(end).map_err(failed(path, "cut to size"))?;
-                file.sync().map_err(failed(path, "sync"))?;
+                sync_repaired(file.as_ref(), path)?;
             }
             Action::CutTail { bytes, .. } => {
                 self.back_up(path, bytes, "torn tail: bytes that do not verify and were never acknowledged")?;
                 let file = self.open(path)?;
                 file.truncate(bytes.start).map_err(failed(path, "cut the torn tail of"))?;
-                file.sync().map_err(failed(path, "sync"))?;
+                sync_repaired(file.as_ref(), path)?;
             }
             Action::Quarantine => {
                 let why = "it does not belong here";
@@ -161,6 +161,12 @@ impl Work<'_> {
         storage.sync_dir(root).map_err(failed(root, "sync the directory"))?;
         Ok(())
     }
+}
+
+/// Syncs a file that was changed in place. After a failure it drops the cached pages, which the disk may lack. Otherwise the
+/// next run would find them intact, and repair nothing.
+fn sync_repaired(file: &dyn File, path: &Path) -> Result<(), OfflineError> {
+    file.sync().inspect_err(|_| file.drop_cached(WHOLE_FILE)).map_err(failed(path, "sync"))
 }
 
 /// Copies a range to the same position of another file.

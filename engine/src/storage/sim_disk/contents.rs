@@ -5,11 +5,17 @@
 //! after any one of the unsynced writes to it. Sectors are decided independently, so writes are
 //! lost, torn and reordered. Length changes reach the disk in order, but independently of the data.
 //! A file may have its new length with zeros in place of data, or the reverse.
+//!
+//! A failed sync loses its changes, but the cache keeps them. If it was the first one for a page, later
+//! writes to that page are lost too, until the cache drops it. That is what ext4 of Linux 6.12 does.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
+use tidelog_wire::lengths::wide;
+
 use super::chance::Chance;
-use super::image::{Image, SECTOR};
+use super::image::{Image, PAGE, SECTOR};
 use crate::locks::Arc;
 
 /// A change that no sync has covered yet.
@@ -17,6 +23,18 @@ use crate::locks::Arc;
 enum Unsynced {
     Write { position: u64, bytes: Arc<[u8]> },
     Truncate { len: u64 },
+}
+
+impl Unsynced {
+    /// The numbers of the pages that it changes.
+    fn pages(&self) -> Range<u64> {
+        match self {
+            Self::Write { position, bytes } => {
+                position / PAGE..position.saturating_add(wide(bytes.len())).div_ceil(PAGE)
+            }
+            Self::Truncate { len } => len / PAGE..u64::MAX,
+        }
+    }
 }
 
 /// What a power cut does to unsynced changes.
@@ -52,6 +70,8 @@ pub(super) struct Contents {
     unsynced: Vec<Unsynced>,
     /// Unreadable bytes. Writing them makes them readable again.
     spoiled: Vec<Range<u64>>,
+    /// The numbers of the cached pages whose first sync has failed. The disk keeps zeros for them.
+    stuck: BTreeSet<u64>,
 }
 
 impl Contents {
@@ -98,11 +118,22 @@ impl Contents {
     pub(super) fn drop_cache(&mut self) {
         if self.unsynced.is_empty() {
             self.cached = self.durable.clone();
+            self.stuck.clear();
         }
+    }
+
+    /// Drops the whole pages in `range` from the cache, except for those with unsynced changes.
+    pub(super) fn drop_pages(&mut self, range: Range<u64>) {
+        let pages = range.start.div_ceil(PAGE)..range.end / PAGE;
+        let is_dirty = |page| self.unsynced.iter().any(|change| change.pages().contains(&page));
+        let is_dropped = |page| pages.contains(&page) && !is_dirty(page);
+        self.cached.take_pages(&self.durable, is_dropped);
+        self.stuck.retain(|page| !is_dropped(*page));
     }
 
     pub(super) fn truncate(&mut self, len: u64) {
         self.cached.truncate(len);
+        self.stuck.retain(|page| *page < len.div_ceil(PAGE));
         self.unsynced.push(Unsynced::Truncate { len });
     }
 
@@ -123,12 +154,15 @@ impl Contents {
         if let Some(lowest) = lowest_cut {
             self.durable.take_tail(&self.cached, lowest);
         }
+        self.stuck.iter().for_each(|page| self.durable.clear_page(*page));
         self.unsynced.clear();
     }
 
     /// A sync fails. The kernel has marked the pages clean, so later syncs report success but do
     /// not write them, also in the next process.
     pub(super) fn fail_sync(&mut self) {
+        let writes = self.unsynced.iter().filter(|change| matches!(change, Unsynced::Write { .. }));
+        self.stuck.extend(writes.flat_map(Unsynced::pages).filter(|page| !self.durable.has_page(*page)));
         self.unsynced.clear();
     }
 
@@ -183,6 +217,7 @@ impl Contents {
             }
             result.truncate(lengths.len);
         }
+        std::mem::take(&mut self.stuck).into_iter().for_each(|page| result.clear_page(page));
         self.cached = result.clone();
         self.durable = result;
         self.unsynced.clear();

@@ -93,6 +93,8 @@ pub enum Failure {
     NoSpace,
     /// EMFILE: the process has reached its limit of open files.
     NoHandles,
+    /// EROFS: the file system has become read-only.
+    ReadOnly,
     /// A read ends early.
     Short,
     /// A write is reported as done but never reaches the disk. It is visible until the cache is
@@ -115,6 +117,7 @@ impl Failure {
             Self::Io | Self::Lost | Self::Misdirected { .. } => rustix::io::Errno::IO.into(),
             Self::NoSpace => rustix::io::Errno::NOSPC.into(),
             Self::NoHandles => rustix::io::Errno::MFILE.into(),
+            Self::ReadOnly => rustix::io::Errno::ROFS.into(),
             Self::Short => ErrorKind::UnexpectedEof.into(),
         }
     }
@@ -147,8 +150,8 @@ pub enum Lasting {
 ///
 /// A failing write may have written any part of its bytes. After a failing sync the unsynced bytes
 /// are only in the cache: the kernel has marked the pages clean. Later syncs report success but do
-/// not write these pages, also in the next process. Only writing the bytes again makes them dirty
-/// again.
+/// not write these pages, also in the next process. Only [`write_again`](crate::storage::write_again)
+/// makes them durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// The operation that fails.

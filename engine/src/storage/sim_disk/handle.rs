@@ -1,6 +1,7 @@
 //! Handles of a simulated process: open files and locks.
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::PathBuf;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -96,7 +97,7 @@ impl File for SimFile {
             return state.write(self.ino, position.get(), &bytes);
         };
         match failure {
-            Failure::Io | Failure::NoSpace | Failure::NoHandles | Failure::Short => {
+            Failure::Io | Failure::NoSpace | Failure::NoHandles | Failure::ReadOnly | Failure::Short => {
                 let part = match written {
                     Written::ByChance => state.part_of(bytes.len()),
                     Written::Nothing => 0,
@@ -142,11 +143,11 @@ impl File for SimFile {
         Ok(())
     }
 
-    fn drop_cached(&self) {
+    fn drop_cached(&self, range: Range<u64>) {
         if let Ok(mut state) = self.state()
             && let Ok(contents) = state.names.contents_mut(self.ino)
         {
-            contents.drop_cache();
+            contents.drop_pages(range);
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::locks::Arc;
 
 /// Bytes that a disk writes atomically.
 pub(super) const SECTOR: u64 = 512;
-const PAGE: u64 = 4096;
+pub(super) const PAGE: u64 = 4096;
 const PAGE_LEN: usize = 4096;
 
 type Page = [u8; PAGE_LEN];
@@ -132,6 +132,24 @@ impl Image {
             }
         }
         self.len = other.len;
+    }
+
+    /// Whether the page with this number has other bytes than zeros, or has had some.
+    pub(super) fn has_page(&self, number: u64) -> bool {
+        self.pages.contains_key(&number)
+    }
+
+    /// Fills a page with zeros, without changing the length.
+    pub(super) fn clear_page(&mut self, number: u64) {
+        self.pages.remove(&number);
+    }
+
+    /// Copies the pages that are `wanted` from `other`, without changing the length.
+    pub(super) fn take_pages(&mut self, other: &Self, wanted: impl Fn(u64) -> bool) {
+        self.pages.retain(|number, _| !wanted(*number));
+        let taken = other.pages.iter().filter(|(number, _)| wanted(**number));
+        self.pages.extend(taken.map(|(number, page)| (*number, Arc::clone(page))));
+        self.truncate(self.len);
     }
 
     /// Copies the length and everything from `position` on from `other`.

@@ -331,6 +331,15 @@ impl Names {
         }
     }
 
+    /// Lets a sync of each file fail.
+    pub(super) fn fail_syncs(&mut self) {
+        for node in self.nodes.values_mut() {
+            if let Node::File(contents) = node {
+                contents.fail_sync();
+            }
+        }
+    }
+
     /// Cuts the power. Unsynced changes are lost or kept by chance.
     pub(super) fn cut(&mut self, style: Style, chance: &mut Chance) {
         let changes = std::mem::take(&mut self.unsynced);

@@ -152,10 +152,10 @@ fn after_a_failed_sync_a_second_one_lies() {
 }
 
 /// The kernel has marked the pages clean, and the next process finds them in the cache. Only bytes
-/// that it writes again can reach the disk.
+/// that it drops from there and writes again can reach the disk.
 #[test]
 fn a_failed_sync_lies_to_the_next_process_too() {
-    for written_again in [false, true] {
+    for (dropped, written_again) in [(false, false), (false, true), (true, true)] {
         let (disk, file) = disk_with_file();
         file.write_at(Position(0), &[b"data"]).unwrap();
         disk.inject(Fault::next(Operation::Sync, Failure::Io));
@@ -163,12 +163,15 @@ fn a_failed_sync_lies_to_the_next_process_too() {
         disk.crash(Crash::ProcessOnly);
         assert_eq!(contents(&disk), b"data");
         let file = disk.open(Path::new(FILE), OpenMode::ReadWrite).unwrap();
+        if dropped {
+            file.drop_cached(0..4_096);
+        }
         if written_again {
             file.write_at(Position(0), &[b"data"]).unwrap();
         }
         file.sync().unwrap();
         disk.crash(Crash::LoseUnsynced);
-        assert_eq!(contents(&disk), if written_again { b"data".as_slice() } else { b"" });
+        assert_eq!(contents(&disk) == b"data", dropped && written_again);
     }
 }
 

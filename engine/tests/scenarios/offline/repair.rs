@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use tidelog_engine::log::ReadError;
 use tidelog_engine::offline::repair::{Action, Plan, RepairError, Repaired, plan, repair};
 use tidelog_engine::offline::{self, Detail, Label, Part};
-use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_testkit::sized;
 use tidelog_wire::ids::{Offset, TimestampMs};
@@ -438,4 +438,19 @@ proptest! {
     fn any_harm_is_undone_by_a_healthy_copy(harms in proptest::collection::vec((0..16_usize, harm()), 1..6)) {
         assert_undone(&harms);
     }
+}
+
+/// Regression: the sync of a repair failed. The next run found the repaired bytes in the page cache and reported an intact
+/// directory, but the disk still had the damage.
+#[test]
+fn a_repair_whose_sync_has_failed_is_repeated_by_the_next_run() {
+    let (disk, path) = (stopped(), segment_path(0));
+    disk.flip_bit(&path, Position(frames(&disk, &path)[1].start + 70), 0).unwrap();
+    disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(path.to_str().unwrap()));
+    mend(&disk, true).unwrap_err();
+
+    mend(&disk, true).unwrap();
+    disk.crash(Crash::LoseUnsynced);
+
+    assert_restored(&disk);
 }

@@ -6,8 +6,9 @@
 //! | a checkpoint | The group writes a new one at once. |
 //! | an entry of the raft log | The group takes a checkpoint, and the raft log drops all entries that it covers. |
 //!
-//! If the disk refuses to read records, that may pass. Only if it refuses them again after an hour, they
-//! count as damaged. That happens only if other replicas have the data.
+//! If the disk refuses to read records, the node repairs them without a mark, because the error may pass.
+//! If they are still refused after an hour and other replicas exist, they are marked as damaged. Then a
+//! compacted log can also merge them from other nodes.
 //!
 //! Not here: which part is next (`super::schedule`).
 
@@ -18,7 +19,7 @@ use std::path::Path;
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::Engine;
-use tidelog_engine::storage::{OpenMode, Storage};
+use tidelog_engine::storage::{OpenMode, Storage, WHOLE_FILE};
 use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 
 use super::schedule::{Outcome, Part, rest};
@@ -228,7 +229,7 @@ fn drop_cached(storage: &dyn Storage, dir: &Path) {
         let older = newest.insert(kind, entry.name);
         let older = older.and_then(|name| storage.open(&dir.join(name), OpenMode::Read).ok());
         if let Some(file) = older {
-            file.drop_cached();
+            file.drop_cached(WHOLE_FILE);
         }
     }
 }

@@ -82,7 +82,7 @@ impl NodeHandle {
     /// Forgets the failed repairs of the replicas that a merge or a snapshot has healed.
     pub(crate) fn forget_healed_repairs(&self) {
         let damaged: Vec<_> =
-            self.shared.readers.damaged_logs().into_iter().map(|log| self.group_of(log)).collect();
+            self.shared.readers.logs_to_repair().into_iter().map(|log| self.group_of(log)).collect();
         self.shared.snapshots.keep_failed_repairs(|group| damaged.contains(&Some(group)));
     }
 

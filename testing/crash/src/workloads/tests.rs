@@ -1,11 +1,12 @@
+use tidelog_consensus::raft_log::EngineLogOptions;
 use tidelog_engine::defects::{Defect, play};
 use tidelog_testkit::sized;
 
-use super::{NAMES, Task, named};
-use crate::check;
+use super::{NAMES, Task, named, raft};
 use crate::recorder::SkippedSyncs;
-use crate::scenario::{Broken, Scenario};
+use crate::scenario::{Broken, Scenario, data, formatted};
 use crate::states::Choice;
+use crate::{check, raft_files};
 
 /// How often to record each recovery again.
 const AGAIN: usize = 2;
@@ -34,6 +35,28 @@ impl Task for Repeat {
                 assert!(recovery == record(), "the recovery at point {point} of {name} differs between runs");
             }
         }
+    }
+}
+
+/// Lets one in so many syncs of a workload fail, and returns the points whose recovery breaks a guarantee.
+struct FailSyncs {
+    one_in: usize,
+}
+
+impl Task for FailSyncs {
+    type Output = Vec<(usize, Broken)>;
+
+    fn with<S: Scenario>(&self, scenario: &S) -> Self::Output {
+        let trace = check::record(scenario, SkippedSyncs::Nothing).unwrap();
+        let points: Vec<usize> =
+            trace.points().into_iter().filter(|point| trace.syncs_after(*point)).collect();
+        assert!(!points.is_empty(), "{} syncs no file", scenario.name());
+        let violation = |point| {
+            let crashed = Choice::FailedSyncs.crash(&trace.disk_at(point).unwrap());
+            let checked = check::check_all(scenario, &crashed, trace.guarantee_at(point).unwrap());
+            checked.err().map(|broken| (point, broken))
+        };
+        points.into_iter().step_by(self.one_in).filter_map(violation).collect()
     }
 }
 
@@ -83,4 +106,42 @@ fn workloads_and_recoveries_are_deterministic() {
     for name in NAMES {
         named(name, &Repeat, false).unwrap();
     }
+}
+
+/// Regression: a sync of the raft log failed, and the node was restarted as its error says. The start found the batch
+/// in the page cache, from which Linux never writes it. A power cut then left a hole there, and all entries
+/// that were acknowledged behind it were lost.
+#[test]
+fn a_start_after_a_failed_sync_of_the_raft_log_keeps_later_entries() {
+    for name in ["raft", "recycled", "shrink"] {
+        assert_eq!(named(name, &FailSyncs { one_in: 1 }, false).unwrap(), [], "{name}");
+    }
+}
+
+#[test]
+fn no_start_trusts_the_pages_of_a_failed_sync() {
+    for name in NAMES {
+        assert_eq!(named(name, &FailSyncs { one_in: sized(5, 1) }, false).unwrap(), [], "{name}");
+    }
+}
+
+/// Regression: a start filled the rest of an almost full XFS volume with spare files for the raft log. XFS then refused
+/// to create any file, so this start and all later ones failed.
+#[test]
+fn a_raft_log_prefills_files_only_if_the_disk_has_ample_space() {
+    const PREFILL_BYTES: u64 = 1 << 20;
+    let options = EngineLogOptions {
+        file_bytes: PREFILL_BYTES / 2,
+        purge_bytes: 4 * PREFILL_BYTES,
+        prefill_bytes: PREFILL_BYTES,
+        ..raft::OPTIONS
+    };
+    let taken_of = |free_bytes| {
+        let disk = formatted().unwrap();
+        disk.set_free_bytes(free_bytes);
+        let _running = raft_files::open(&disk.storage(), raft::dir(), options).unwrap();
+        free_bytes - disk.storage().free_bytes(data()).unwrap()
+    };
+    assert!(taken_of(100 * PREFILL_BYTES) >= PREFILL_BYTES);
+    assert!(taken_of(PREFILL_BYTES + PREFILL_BYTES / 8) < PREFILL_BYTES * 3 / 4);
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -174,8 +175,8 @@ impl File for ScannedFile {
         self.file.sync()
     }
 
-    fn drop_cached(&self) {
-        self.file.drop_cached();
+    fn drop_cached(&self, range: Range<u64>) {
+        self.file.drop_cached(range);
     }
 
     fn prefill(&self, position: Position, bytes: u64) -> io::Result<()> {

@@ -98,6 +98,7 @@ impl World {
             FaultKind::CutLink | FaultKind::CutOneWay | FaultKind::Isolate => {
                 return self.cut_links(kind, node);
             }
+            FaultKind::KillProcess if seed.is_multiple_of(3) => self.crash(node, Crash::FailedSyncs),
             FaultKind::KillProcess => self.crash(node, Crash::ProcessOnly),
             FaultKind::LoseUnsynced => self.crash(node, Crash::LoseUnsynced),
             FaultKind::CutPower => self.crash(node, Crash::PowerCut { seed }),

@@ -124,8 +124,8 @@ impl File for WatchedFile {
         self.0.refused(range)
     }
 
-    fn drop_cached(&self) {
-        self.0.drop_cached();
+    fn drop_cached(&self, range: Range<u64>) {
+        self.0.drop_cached(range);
     }
 
     fn prefill(&self, position: Position, bytes: u64) -> io::Result<()> {
