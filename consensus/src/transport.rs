@@ -2,9 +2,9 @@
 //!
 //! Two nodes share one connection. Both dial, and `link` decides which connection is kept. A
 //! connection starts with a hello in each direction (`handshake`): cluster, node, incarnation, boot
-//! epoch, version. Then each node opens two streams (`frames`): control for votes and heartbeats,
-//! which has priority, and append for the rest. RPCs and bulk transfers (`bulk`) use
-//! separate streams.
+//! epoch, version. Then each node sends `frames` on two `lanes`: control for votes, heartbeats and
+//! responses, which has priority, and append for entries, with a stream for each group. RPCs and
+//! bulk transfers (`bulk`) use separate streams.
 //!
 //! Sending never blocks. If the queue is full or the peer is not connected, the message is dropped
 //! and counted; raft sends it again. A lost connection is dialled again, with increasing pauses up
@@ -31,6 +31,7 @@ mod frames;
 pub mod fuzzing;
 mod handshake;
 mod hello;
+mod lanes;
 mod link;
 mod network;
 mod pairing;
@@ -51,10 +52,11 @@ pub use echo::ECHO_BYTES_MAX;
 pub use error::{Remote, ServeError, TransportError};
 pub use frames::Fullness;
 pub use hello::VERSIONS;
+pub use lanes::LaneStream;
 pub use link::{LinkFacts, judge};
 pub use network::{
     ANSWER_BYTES_MAX, AskSource, Asker, BulkObject, BulkSource, Connector, Dropped, Later, LaterAnswer,
-    Network, Receivers, Transfer,
+    LinkCounts, Network, Receivers, Transfer,
 };
 pub use pieces::Pieces;
 pub use quic::Transport;

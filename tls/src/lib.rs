@@ -59,4 +59,4 @@ pub use packets::transport_config;
 pub use peer::{expect_node, peer_holder};
 pub use race::first_success;
 pub use refusal::{Refusal, refusal};
-pub use socket::udp_socket;
+pub use socket::{BUFFER_BYTES, buffer_bytes, udp_socket};

@@ -13,6 +13,10 @@
 //! requests get an answer within a few milliseconds, and that answer can carry the acknowledgement. So a
 //! connection asks its peer to wait a little, with the ACK frequency extension of QUIC. A peer without
 //! this extension acknowledges as usual.
+//!
+//! Networks with several paths reorder packets. By default, QUIC takes a packet for lost once three later ones have
+//! arrived, and slows down. quinn never revises that, as TCP does. So only time decides here, and a receiver reports
+//! a gap at once, and again when it closes.
 
 use std::time::Duration;
 
@@ -29,11 +33,15 @@ const CALL_BYTES_MAX: u16 = 65_507;
 const UNACKNOWLEDGED_MAX: VarInt = VarInt::from_u32(25);
 /// How long a receiver may leave a packet unacknowledged.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
+/// A packet is lost once so many later ones have arrived. That is more than any reordering.
+const OVERTAKEN_PACKETS_MAX: u32 = 1_000;
+/// It is also lost if a later one has arrived, and it was sent so many round trips ago.
+const LATE_ROUND_TRIPS_MAX: f32 = 1.5;
 
 const _: () =
     assert!(PACKET_BYTES_MAX <= CALL_BYTES_MAX / PACKETS_PER_CALL, "a call must take all its packets");
 
-/// Settings of a connection: those of the library, large packets, and few acknowledgements. The caller
+/// Settings of a connection: those of the library, large packets, few acknowledgements, and patience with late packets. The caller
 /// adds timeouts and windows.
 #[must_use]
 pub fn transport_config() -> TransportConfig {
@@ -41,8 +49,10 @@ pub fn transport_config() -> TransportConfig {
     discovery.upper_bound(PACKET_BYTES_MAX);
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(UNACKNOWLEDGED_MAX).max_ack_delay(Some(ACK_DELAY_MAX));
+    acks.reordering_threshold(VarInt::from_u32(1));
     let mut config = TransportConfig::default();
     config.mtu_discovery_config(Some(discovery)).ack_frequency_config(Some(acks));
+    config.packet_threshold(OVERTAKEN_PACKETS_MAX).time_threshold(LATE_ROUND_TRIPS_MAX);
     config
 }
 

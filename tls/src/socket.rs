@@ -9,11 +9,12 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
 use socket2::SockRef;
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::MIB;
 
 /// Requested size of each buffer. `net.core.rmem_max` and `net.core.wmem_max` limit the actual
 /// size. The system uses memory only for waiting datagrams.
-const BUFFER_BYTES: usize = 4 * MIB;
+pub const BUFFER_BYTES: usize = 4 * MIB;
 
 /// Binds a socket for a QUIC endpoint.
 ///
@@ -26,6 +27,17 @@ pub fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
     options.set_recv_buffer_size(BUFFER_BYTES)?;
     options.set_send_buffer_size(BUFFER_BYTES)?;
     Ok(socket)
+}
+
+/// The smaller one of the two buffers of a socket, in the unit of [`BUFFER_BYTES`].
+///
+/// # Errors
+/// Those of the operating system.
+pub fn buffer_bytes(socket: &UdpSocket) -> io::Result<u64> {
+    let options = SockRef::from(socket);
+    let reported = options.recv_buffer_size()?.min(options.send_buffer_size()?);
+    // Linux doubles the granted size for its own records.
+    Ok(wide(reported / 2))
 }
 
 #[cfg(test)]

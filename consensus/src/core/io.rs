@@ -180,9 +180,9 @@ pub struct Outgoing {
 /// The stream that carries a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Votes and heartbeats: small, never queued behind appends.
+    /// Votes, heartbeats and responses: small, never queued behind appends.
     Control,
-    /// Entries, their responses, and snapshot metadata.
+    /// Entries and snapshot metadata. The groups take turns.
     Append,
 }
 

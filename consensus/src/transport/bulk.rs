@@ -2,8 +2,8 @@
 //!
 //! The client opens a bidirectional stream and sends a request. A bulk transfer also has a start
 //! position, so it can continue after a broken connection. The server responds with the total
-//! length and then the bytes. RPCs take turns with the appends, packet by packet. Transfers get the
-//! rest of the link. Guests may send RPCs, but cannot fetch data. RPCs have their own limits, so bulk
+//! length and then the bytes. Both take turns with the raft groups, packet by packet
+//! (`super::lanes`). Guests may send RPCs, but cannot fetch data. RPCs have their own limits, so bulk
 //! transfers never block them.
 //!
 //! Not here: the content of requests, and the verification of fetched data. The callers do that.
@@ -30,11 +30,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::error::{Remote, TransportError};
-use super::frames::{self, broken_off, read_bytes};
+use super::frames::{broken_off, read_bytes};
 use super::link::LinkFacts;
 use super::network::{ANSWER_BYTES_MAX, Asker};
 use super::shared::Shared;
-use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
 /// Largest request in bytes. A dead letter may be as large as any batch. All other requests stay within
@@ -62,14 +61,6 @@ impl Kind {
         match self {
             Self::Transfer => [1, 0, 0, 0],
             Self::Rpc => [2, 0, 0, 0],
-        }
-    }
-
-    /// Priorities are strict. With a lower one than appends, an RPC would get no byte on a full link.
-    const fn priority(self) -> i32 {
-        match self {
-            Self::Transfer => -10,
-            Self::Rpc => frames::priority(Lane::Append),
         }
     }
 }
@@ -112,9 +103,6 @@ async fn serve_one(
     // The connection's stream limit also limits the requests that wait here.
     let Ok(request) = timeout(stall, read_request(&mut receive, peer.node)).await else { return Ok(()) };
     let request = request?;
-    if send.set_priority(request.0.priority()).is_err() {
-        return Ok(());
-    }
     match request {
         (Kind::Rpc, _, request) => {
             let Ok(_permit) = shared.ask_slots.try_acquire() else {
@@ -361,7 +349,6 @@ async fn open_request(
     let lost = |source| TransportError::from_closed(Remote::Node(node), source);
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     let asked = async {
-        send.set_priority(kind.priority()).map_err(|_| ())?;
         send.write_all_chunks(&mut [head, request]).await.map_err(|_| ())?;
         send.finish().map_err(|_| ())
     };

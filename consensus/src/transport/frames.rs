@@ -1,6 +1,6 @@
-//! Frames of the two lanes, and their send queues.
+//! Frames of the two lanes.
 //!
-//! Each node opens one unidirectional stream per lane. It starts with 4 bytes that name the lane.
+//! Each unidirectional stream starts with 4 bytes that name its lane (`super::lanes`).
 //! Then follow frames of 13 bytes and a message each. All integers are little-endian.
 //!
 //! | at | size | field     | meaning                                             |
@@ -19,19 +19,13 @@
 //!
 //! There is no checksum, because QUIC authenticates every packet.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
-use tokio::sync::mpsc;
 
 use super::error::{Remote, TransportError};
-use super::pieces::Pieces;
 use crate::core::Lane;
-use crate::metrics::TransportMetrics;
 
 pub(super) const FRAME_HEAD: usize = 13;
 const _: () =
@@ -52,14 +46,6 @@ pub(super) fn lane_of(head: [u8; 4]) -> Option<Lane> {
     [Lane::Control, Lane::Append].into_iter().find(|lane| lane_head(*lane) == head)
 }
 
-/// Priority of a lane. Streams of higher priority are sent first. Streams of equal priority take turns.
-pub(super) const fn priority(lane: Lane) -> i32 {
-    match lane {
-        Lane::Control => 20,
-        Lane::Append => 10,
-    }
-}
-
 /// What a frame contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -74,6 +60,11 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    /// The group in the head of a frame.
+    pub(super) const fn group(self) -> GroupId {
+        self.encode().1
+    }
+
     /// Kind and group in the head of a frame.
     const fn encode(self) -> (u8, GroupId) {
         match self {
@@ -162,94 +153,17 @@ pub(super) fn decode_head(head: [u8; FRAME_HEAD], node: NodeId) -> Result<(usize
     }
 }
 
-/// A queued frame.
-#[derive(Debug)]
-struct Waiting {
-    head: Bytes,
-    message: Pieces,
-}
-
-/// The sending half of a lane's queue. Never blocks.
-#[derive(Debug)]
-pub(super) struct Queue {
-    sender: mpsc::Sender<Waiting>,
-    bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
-}
-
-/// The receiving half of a lane's queue.
-#[derive(Debug)]
-pub(super) struct Drain {
-    receiver: mpsc::Receiver<Waiting>,
-    bytes: Arc<AtomicUsize>,
-}
-
-pub(super) fn queue(frames_max: usize, bytes_max: usize) -> (Queue, Drain) {
-    let (sender, receiver) = mpsc::channel(frames_max.max(1));
-    let bytes = Arc::new(AtomicUsize::new(0));
-    (Queue { sender, bytes: Arc::clone(&bytes), bytes_max }, Drain { receiver, bytes })
-}
-
-impl Queue {
-    /// Queues a frame. False if the queue is full or its connection has ended.
-    pub(super) fn push(&self, head: Bytes, message: Pieces) -> bool {
-        let len = message.bytes();
-        let before = self.bytes.fetch_add(len, Ordering::Relaxed);
-        // An empty queue accepts any message, so that a large one can always be sent.
-        let fits = before == 0 || before.saturating_add(len) <= self.bytes_max;
-        let pushed = fits && self.sender.try_send(Waiting { head, message }).is_ok();
-        if !pushed {
-            self.bytes.fetch_sub(len, Ordering::Relaxed);
-        }
-        pushed
-    }
-}
-
-/// Sends queued frames until the connection ends, and returns the reason.
-pub(super) async fn send_lane(
-    connection: quinn::Connection,
-    node: NodeId,
-    lane: Lane,
-    mut drain: Drain,
-    metrics: Arc<TransportMetrics>,
-) -> TransportError {
-    let peer = Remote::Node(node);
-    let lost = |source| TransportError::from_closed(peer, source);
-    let mut stream = match connection.open_uni().await {
-        Ok(stream) => stream,
-        Err(source) => return lost(source),
-    };
-    let refused = TransportError::Malformed { node, what: "lane: it stopped reading" };
-    if stream.set_priority(priority(lane)).is_err() || stream.write_all(&lane_head(lane)).await.is_err() {
-        return connection.close_reason().map_or(refused, lost);
-    }
-    while let Some(Waiting { head, mut message }) = drain.receiver.recv().await {
-        let len = message.bytes();
-        message.0.insert(0, head);
-        let sent = stream.write_all_chunks(&mut message.0).await;
-        drain.bytes.fetch_sub(len, Ordering::Relaxed);
-        if sent.is_err() {
-            return connection.close_reason().map_or(refused, lost);
-        }
-        metrics.frames_sent.inc();
-        metrics.bytes_sent.inc_by(wide(len.saturating_add(FRAME_HEAD)));
-    }
-    TransportError::Stopped
-}
-
-/// Reads one frame. Allocates memory as bytes arrive, not for the announced length.
-pub(super) async fn read_frame(
+/// Reads the head of a frame: the length of its message, and its kind.
+pub(super) async fn read_head(
     stream: &mut quinn::RecvStream,
     node: NodeId,
-) -> Result<(Kind, Bytes), TransportError> {
+) -> Result<(usize, Kind), TransportError> {
     let mut head = [0; FRAME_HEAD];
     stream.read_exact(&mut head).await.map_err(|error| broken_off(error, node))?;
-    let (length, kind) = decode_head(head, node)?;
-    let message = read_bytes(stream, length, node).await?;
-    Ok((kind, message))
+    decode_head(head, node)
 }
 
-/// Reads exactly `length` bytes. The caller has checked the length.
+/// Reads exactly `length` bytes. The caller has checked the length. Allocates memory as bytes arrive.
 pub(super) async fn read_bytes(
     stream: &mut quinn::RecvStream,
     length: usize,

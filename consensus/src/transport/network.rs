@@ -103,6 +103,14 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// All connected peers, and whether each is a member.
     fn reachable(&self) -> Vec<(Identity, bool)>;
 
+    /// What the connection to each member has counted.
+    fn links(&self) -> Vec<LinkCounts>;
+
+    /// The smaller one of the buffers that the operating system has granted to the socket, if it tells.
+    fn socket_buffer_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether a peer has refused the last connection because another machine has the id of this node.
     fn is_id_taken(&self) -> bool {
         false
@@ -118,6 +126,21 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
 
     /// Closes all connections and waits a short time for the peers to notice.
     fn stop(&self) -> Later<'_, ()>;
+}
+
+/// The counters of one connection, since its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkCounts {
+    /// The peer.
+    pub node: NodeId,
+    /// The number of the connection. The next one has another number.
+    pub connection: u64,
+    /// The current estimate, with the time that packets spend in queues of the network.
+    pub round_trip: Duration,
+    /// The packets that this node has sent.
+    pub sent_packets: u64,
+    /// Those of them that the peer has not acknowledged in time.
+    pub lost_packets: u64,
 }
 
 /// The data of one bulk transfer. Dropping it ends the transfer.

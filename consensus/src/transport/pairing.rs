@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use super::directory::Directory;
 use super::error::TransportError;
-use super::frames::queue;
 use super::handshake::{Greeted, check_origin, dial, greet};
+use super::lanes::Outbox;
 use super::link::{LinkFacts, judge};
 use super::peer::{Link, Peer, Route, close};
 use super::resolve::DialTarget;
-use super::session::{self, Drains};
+use super::session;
 use super::shared::{HANDSHAKES_MAX, Shared};
 
 /// The node with the higher id waits this long before it dials, so that both rarely dial at the
@@ -175,9 +175,7 @@ fn use_connection(
     standing: Result<(), TransportError>,
 ) {
     let node = facts.peer.node;
-    let tuning = &shared.tuning;
-    let (control, control_drain) = queue(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let (append, append_drain) = queue(tuning.queue_frames_max, tuning.queue_bytes_max);
+    let (outbox, drains) = Outbox::new(&shared.tuning);
     let member = Arc::new(AtomicBool::new(standing.is_ok()));
     let mut state = peer.state();
     state.serial += 1;
@@ -186,7 +184,7 @@ fn use_connection(
     }
     let serial = state.serial;
     let (connection_kept, flag) = (connection.clone(), Arc::clone(&member));
-    let link = Link { serial, facts, connection: connection_kept, control, append, member: flag };
+    let link = Link { serial, facts, connection: connection_kept, outbox, member: flag };
     let before = state.link.replace(link);
     drop(state);
     if let Some(before) = before {
@@ -207,7 +205,6 @@ fn use_connection(
     tracing::debug!(%node, boot_epoch = %facts.peer.boot_epoch, "connected to a peer");
     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
     tokio::spawn(async move {
-        let drains = Drains { control: control_drain, append: append_drain };
         let cause = session::run(&shared, &connection, facts, drains, member).await;
         session_ended(&shared, &peer, serial, &cause).await;
     });

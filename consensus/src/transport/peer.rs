@@ -13,11 +13,10 @@ use tokio::sync::{Semaphore, watch};
 
 use super::directory::{Directory, Seen};
 use super::error::TransportError;
-use super::frames::Queue;
+use super::lanes::{LaneStream, Outbox};
 use super::link::{LinkFacts, admit, judge};
-use super::network::Dropped;
+use super::network::{Dropped, LinkCounts};
 use super::pieces::Pieces;
-use crate::core::Lane;
 
 /// Limit of open RPCs to one peer.
 const ASKS_MAX: usize = 16;
@@ -67,8 +66,7 @@ pub(super) struct Link {
     pub(super) serial: u64,
     pub(super) facts: LinkFacts,
     pub(super) connection: quinn::Connection,
-    pub(super) control: Queue,
-    pub(super) append: Queue,
+    pub(super) outbox: Outbox,
     pub(super) member: Arc<AtomicBool>,
 }
 
@@ -120,17 +118,30 @@ impl Peer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, lane: Lane, head: Bytes, message: Pieces) -> Result<(), Dropped> {
-        let state = self.state();
-        let link = state.link.as_ref().ok_or(Dropped::NotConnected)?;
+    pub(super) fn push(&self, stream: LaneStream, head: Bytes, message: Pieces) -> Result<(), Dropped> {
+        let mut state = self.state();
+        let link = state.link.as_mut().ok_or(Dropped::NotConnected)?;
         if !link.is_member() {
             return Err(Dropped::Guest);
         }
-        let queue = match lane {
-            Lane::Control => &link.control,
-            Lane::Append => &link.append,
+        if link.outbox.push(stream, head, message) { Ok(()) } else { Err(Dropped::Full) }
+    }
+
+    /// What QUIC has counted on the connection, if the peer is a member.
+    pub(super) fn counts(&self) -> Option<LinkCounts> {
+        let (serial, connection) = {
+            let state = self.state();
+            let link = state.link.as_ref().filter(|link| link.is_member())?;
+            (link.serial, link.connection.clone())
         };
-        if queue.push(head, message) { Ok(()) } else { Err(Dropped::Full) }
+        let path = connection.stats().path;
+        Some(LinkCounts {
+            node: self.node,
+            connection: serial,
+            round_trip: path.rtt,
+            sent_packets: path.sent_packets,
+            lost_packets: path.lost_packets,
+        })
     }
 
     pub(super) fn connection(&self) -> Option<quinn::Connection> {

@@ -14,7 +14,7 @@ use super::bulk::BulkReader;
 use super::directory::Directory;
 use super::error::TransportError;
 use super::frames::{Fullness, Kind};
-use super::network::{AskSource, BulkSource, Dropped, Later, Network, Transfer};
+use super::network::{AskSource, BulkSource, Dropped, Later, LinkCounts, Network, Transfer};
 use super::pairing;
 use super::pieces::Pieces;
 use super::settings::{PeerEvents, TransportConfig};
@@ -66,6 +66,7 @@ impl Transport {
         client.transport_config(quic);
         let failed = |source| TransportError::Listen { address: listen, source };
         let socket = tidelog_tls::udp_socket(listen).map_err(failed)?;
+        let socket_buffer_bytes = tidelog_tls::buffer_bytes(&socket).ok();
         let entered = runtime.enter();
         let endpoint_config = tidelog_tls::endpoint_config(&credentials);
         let quinn_runtime = Arc::new(quinn::TokioRuntime);
@@ -78,6 +79,7 @@ impl Transport {
             hello,
             session,
             endpoint,
+            socket_buffer_bytes,
             credentials,
             revoked: watch::Sender::default(),
             id_taken_at: watch::Sender::default(),
@@ -157,6 +159,14 @@ impl Network for Transport {
 
     fn reachable(&self) -> Vec<(Identity, bool)> {
         self.shared.peers().values().filter_map(|peer| peer.hello()).collect()
+    }
+
+    fn links(&self) -> Vec<LinkCounts> {
+        self.shared.peers().values().filter_map(|peer| peer.counts()).collect()
+    }
+
+    fn socket_buffer_bytes(&self) -> Option<u64> {
+        self.shared.socket_buffer_bytes
     }
 
     fn is_id_taken(&self) -> bool {

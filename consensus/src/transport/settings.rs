@@ -16,6 +16,7 @@ use tidelog_wire::limits::{MIB, PEER_FRAME_BYTES_MAX, STREAM_WINDOW_BYTES};
 use super::directory::Directory;
 use super::error::TransportError;
 use super::frames::Fullness;
+use super::lanes::APPEND_STREAMS_MAX;
 use super::resolve::Resolver;
 use crate::core::Lane;
 
@@ -52,9 +53,9 @@ pub struct TransportTuning {
     pub handshake: Duration,
     /// First and longest pause between two dials.
     pub redial: (Duration, Duration),
-    /// Limit of queued frames per peer and lane. More frames are dropped.
+    /// Limit of queued frames per peer and stream. More frames are dropped.
     pub queue_frames_max: usize,
-    /// Limit of queued bytes per peer and lane.
+    /// Limit of bytes per peer and lane that the peer has not received. Streams that hold little may double it.
     pub queue_bytes_max: usize,
     /// Bytes that one stream may send before the receiver has read them.
     pub stream_window_bytes: usize,
@@ -87,7 +88,7 @@ impl Default for TransportTuning {
 /// message that cannot be taken at once, as the network might have done.
 ///
 /// For each peer the order is `up`, messages, `down`, `up` and so on. Guests are not reported. The
-/// messages of one lane arrive in the order in which they were sent. Messages are missing if a
+/// messages of one lane and group arrive in the order in which they were sent. Messages are missing if a
 /// queue was full or a connection broke.
 pub trait PeerEvents: Send + Sync + 'static {
     /// A member is connected, and messages can be sent in both directions.
@@ -100,9 +101,8 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn down(&self, node: NodeId, cause: &TransportError);
 }
 
-/// Unidirectional streams that a peer may open: one per lane.
-const LANES: u32 = 2;
-const LANES_LEN: usize = 2;
+/// Unidirectional streams that a peer may open: the control lane, and those of the append lane.
+const UNIDIRECTIONAL_STREAMS: u32 = 1 + APPEND_STREAMS_MAX;
 /// Bidirectional streams that a peer may open: bulk transfers, RPCs and the hello.
 const BIDIRECTIONAL_STREAMS: u32 = 24;
 
@@ -110,24 +110,24 @@ const _: () = assert!(PEER_FRAME_BYTES_MAX <= STREAM_WINDOW_BYTES, "a frame must
 
 impl TransportTuning {
     pub(super) fn quic(&self) -> Arc<quinn::TransportConfig> {
-        // The windows are large enough for all streams together. So slow readers of bulk transfers
-        // cannot block a lane, although all streams share the connection's windows.
-        let window = |streams: usize| {
-            let bytes = self.stream_window_bytes.saturating_mul(streams);
-            VarInt::try_from(bytes).unwrap_or(VarInt::MAX)
+        // All streams share the windows of the connection. So these have space for all that the append lane holds, for
+        // transfers that nobody reads, and for one stream each of the control lane and of RPCs.
+        let bytes = |count: usize| VarInt::try_from(count).unwrap_or(VarInt::MAX);
+        let window = |transfers: usize| {
+            let streams = self.stream_window_bytes.saturating_mul(transfers.saturating_add(2));
+            bytes(self.queue_bytes_max.saturating_mul(2).saturating_add(streams))
         };
-        let (served, fetched) = (self.bulk_served_max, self.bulk_fetched_max);
         let mut quic = tidelog_tls::transport_config();
         quic.keep_alive_interval(Some(self.keep_alive))
             .max_idle_timeout(quinn::IdleTimeout::try_from(self.idle).ok())
             // Nodes are close to each other. With the library's default of 333 ms, losing the first
             // packet would cost a second.
             .initial_rtt(Duration::from_millis(20))
-            .max_concurrent_uni_streams(VarInt::from_u32(LANES))
+            .max_concurrent_uni_streams(VarInt::from_u32(UNIDIRECTIONAL_STREAMS))
             .max_concurrent_bidi_streams(VarInt::from_u32(BIDIRECTIONAL_STREAMS))
-            .stream_receive_window(window(1))
-            .receive_window(window(LANES_LEN.saturating_add(fetched)))
-            .send_window(window(LANES_LEN.saturating_add(served)).into_inner());
+            .stream_receive_window(bytes(self.stream_window_bytes))
+            .receive_window(window(self.bulk_fetched_max))
+            .send_window(window(self.bulk_served_max).into_inner());
         Arc::new(quic)
     }
 }

@@ -17,6 +17,7 @@ use super::directory::{Directory, KnownIncarnation};
 use super::error::STOPPING;
 use super::frames::{Kind, encode_head};
 use super::hello::HelloFrame;
+use super::lanes::LaneStream;
 use super::network::{AskSource, BulkSource, Dropped};
 use super::peer::{Peer, Route};
 use super::pieces::Pieces;
@@ -38,6 +39,8 @@ pub(super) struct Shared {
     /// Random number of this process. It is part of the hello.
     pub(super) session: u64,
     pub(super) endpoint: quinn::Endpoint,
+    /// The smaller one of the two buffers of its socket.
+    pub(super) socket_buffer_bytes: Option<u64>,
     pub(super) credentials: Credentials,
     /// Those of the directory. Each session waits for a change.
     pub(super) revoked: watch::Sender<Arc<Revocations>>,
@@ -163,7 +166,8 @@ impl Shared {
     ) -> Result<(), Dropped> {
         let message = message.into();
         let head = encode_head(kind, message.bytes()).ok_or(Dropped::TooLarge)?;
-        let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(lane, head, message);
+        let stream = LaneStream::of(lane, kind.group());
+        let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(stream, head, message);
         pushed.inspect_err(|dropped| {
             let counter = match dropped {
                 Dropped::Full => self.metrics.dropped_full(),

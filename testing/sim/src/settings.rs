@@ -42,6 +42,10 @@ pub struct NetworkSettings {
     pub late_one_in: u64,
     /// RPCs per thousand whose connection ends after the server has executed them.
     pub answer_loss_permille: u64,
+    /// The bandwidth of each direction of a link. `None`: no limit.
+    pub bytes_per_second: Option<u64>,
+    /// The node whose links lose a tenth of their packets. QUIC repeats those, so they only arrive later.
+    pub lossy_node: Option<u64>,
 }
 
 /// Longest timeout of a transaction, in milliseconds.
@@ -332,13 +336,15 @@ impl FaultKind {
 }
 
 impl NetworkSettings {
-    fn draw(chance: &mut Chance) -> Self {
+    fn draw(chance: &mut Chance, mut of_links: Chance) -> Self {
         Self {
             loss_permille: if chance.one_in(2) { 0 } else { chance.between(1, 60) },
             repeat_permille: if chance.one_in(2) { 0 } else { chance.between(1, 60) },
             delay_micros: chance.between(100, 3_000),
             late_one_in: 2_000,
             answer_loss_permille: 0,
+            bytes_per_second: of_links.sometimes(4, 50_000..=500_000),
+            lossy_node: of_links.sometimes(6, 0..=2),
         }
     }
 }
@@ -400,7 +406,7 @@ impl Settings {
             tombstones_ms: None,
             archived_beyond: None,
             admin_micros: if chance.one_in(3) { 0 } else { chance.between(200_000, 2_000_000) },
-            network: NetworkSettings::draw(&mut chance),
+            network: NetworkSettings::draw(&mut chance, Chance::new(seed).fork(820)),
             reserve_bytes: 0,
             free_bytes_min: 0,
             purge_bytes: 1 << 20,

@@ -7,12 +7,14 @@
 //! 2. Any other follower may have as many full messages in flight as fit into these bytes.
 //! 3. A follower at its limit gets an append without entries for each heartbeat response. raft itself would send one more
 //!    full message each time. etcd's raft has the same rule, and calls the limit `MaxInflightBytes`.
+//! 4. The same holds for a follower whose probe is unanswered. raft itself would repeat the probe with each heartbeat, and
+//!    a link that needs longer than that for one message would carry nothing else.
 //!
 //! Nothing here decides which entries a follower has. If appends were lost, it rejects the empty one, and raft repeats them.
 //! If responses were lost, it acknowledges the empty one, and with it all earlier entries.
 
-use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
+use raft::{Progress, ProgressState};
 
 use super::raft_node::RaftNode;
 
@@ -34,17 +36,44 @@ pub(super) fn limit_followers(raft: &mut RaftNode, proposed: u64) {
 
 /// Steps a message of a peer. The heartbeat response of a follower at its limit releases no entries.
 pub(super) fn step(raft: &mut RaftNode, message: Message) {
-    let follower = message.from;
-    let is_heartbeat = raft.is_leader() && message.get_msg_type() == MessageType::MsgHeartbeatResponse;
-    let at_limit =
-        raft.state().prs().get(follower).filter(|progress| {
-            is_heartbeat && progress.state == ProgressState::Replicate && progress.ins.full()
-        });
-    let Some(in_flight) = at_limit.map(|progress| progress.ins.count()) else { return raft.step(message) };
-    // With a free place, raft forgets no message in flight.
-    raft.raw.raft.adjust_max_inflight_msgs(follower, in_flight.saturating_add(1));
+    let is_of_follower = raft.is_leader() && message.term == raft.state().term;
+    let Some(progress) = raft.state().prs().get(message.from).filter(|_| is_of_follower) else {
+        return raft.step(message);
+    };
+    let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+    let is_accepted = message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject;
+    let is_probing = progress.state == ProgressState::Probe;
+    if is_heartbeat && progress.state == ProgressState::Replicate && progress.ins.full() {
+        // With a free place, raft forgets no message in flight.
+        let places = progress.ins.count().saturating_add(1);
+        raft.raw.raft.adjust_max_inflight_msgs(message.from, places);
+        step_without_entries(raft, message);
+        limit_followers(raft, 0);
+    } else if is_heartbeat && is_probing && progress.paused {
+        let follower = message.from;
+        step_without_entries(raft, message);
+        change_probe(raft, follower, Progress::pause);
+    } else if is_accepted && is_probing && message.index == progress.matched {
+        // The follower has answered an empty probe. raft would ignore that, because its match does not rise.
+        // The next heartbeat response then releases entries.
+        let follower = message.from;
+        raft.step(message);
+        change_probe(raft, follower, Progress::resume);
+    } else {
+        raft.step(message);
+    }
+}
+
+fn step_without_entries(raft: &mut RaftNode, message: Message) {
     raft.raw.mut_store().withholds_entries = true;
     raft.step(message);
     raft.raw.mut_store().withholds_entries = false;
-    limit_followers(raft, 0);
+}
+
+/// Changes the progress of a follower, unless it is no longer probed.
+fn change_probe(raft: &mut RaftNode, follower: u64, change: fn(&mut Progress)) {
+    let progress = raft.raw.raft.mut_prs().get_mut(follower);
+    if let Some(progress) = progress.filter(|progress| progress.state == ProgressState::Probe) {
+        change(progress);
+    }
 }

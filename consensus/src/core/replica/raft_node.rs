@@ -213,8 +213,7 @@ impl RaftNode {
 
 /// The stream that carries messages of this kind.
 const fn lane_of(kind: MessageType) -> Lane {
-    let is_append =
-        matches!(kind, MessageType::MsgAppend | MessageType::MsgAppendResponse | MessageType::MsgSnapshot);
+    let is_append = matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot);
     if is_append { Lane::Append } else { Lane::Control }
 }
 

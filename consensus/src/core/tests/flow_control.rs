@@ -1,8 +1,10 @@
 //! Bytes in flight to a follower.
 
 use raft::eraftpb::MessageType;
+use tidelog_wire::ids::NodeId;
 
 use super::cluster::Cluster;
+use crate::core::{Input, Outgoing};
 
 const INFLIGHT_BYTES: u64 = 8_000;
 
@@ -66,6 +68,39 @@ fn a_follower_at_the_limit_continues_after_its_appends_were_lost() {
     }
     cluster.isolate(away, false);
     cluster.run_until("it has everything", |cluster| cluster.texts(away).len() == 50);
+}
+
+/// Regression: raft-rs 0.7 repeats an unanswered probe with each heartbeat response. Behind a slow link, these copies of one
+/// message filled the queue of a returning follower.
+#[test]
+fn a_probe_on_a_slow_link_is_sent_once_and_repeated_only_if_it_was_lost() {
+    for is_lost in [false, true] {
+        let (mut cluster, leader, away) = cluster();
+        let node = NodeId(u64::try_from(away).unwrap());
+        cluster.crash(away);
+        cluster.input(leader, Input::PeerDown { node });
+        for token in 0..50 {
+            cluster.propose(leader, token, &"y".repeat(900));
+            cluster.settle();
+        }
+        cluster.start(away);
+
+        let is_slow =
+            |sent: &Outgoing| sent.to == node && sent.message.get_msg_type() == MessageType::MsgAppend;
+        for _ in 0..100 {
+            cluster.tick_all();
+            while let Some(place) = cluster.wire.iter().position(|(_, sent)| !is_slow(sent)) {
+                cluster.deliver(place);
+            }
+        }
+        let with_entries = cluster.wire.iter().filter(|(_, sent)| !sent.message.entries.is_empty()).count();
+        assert!(with_entries <= 1, "{with_entries} probes wait for the link");
+
+        if is_lost {
+            cluster.wire.clear();
+        }
+        cluster.run_until("it has everything", |cluster| cluster.texts(away).len() == 50);
+    }
 }
 
 /// Small appends to a distant follower need many messages in flight. Bytes that arrive together must not use them all.

@@ -1,5 +1,6 @@
-//! Links that carry less than a node wants to send.
+//! Links that carry less than a node wants to send, and links that reorder.
 
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::MIB;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -20,33 +21,170 @@ async fn slow_link(socket: tokio::net::UdpSocket, near: SocketAddr, far: SocketA
     }
 }
 
-/// Two nodes whose link from node 0 to node 1 is slow.
-async fn slow_pair(authority: &Authority) -> (TestNode, TestNode) {
+/// Serves a mebibyte of zeros for each request.
+struct Zeros;
+
+impl BulkSource for Zeros {
+    fn open(&self, _: NodeId, _: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
+        Ok(Box::new(Self))
+    }
+}
+
+impl BulkObject for Zeros {
+    fn total(&self) -> u64 {
+        1 << 20
+    }
+
+    fn read(&mut self, _: u64, bytes_max: usize) -> std::io::Result<Bytes> {
+        Ok(vec![0; bytes_max].into())
+    }
+}
+
+/// The appends of [`GROUP`] that wait for the link, each of a mebibyte.
+const APPENDS: usize = 32;
+
+/// Two nodes whose link from node 0 to node 1 is slow, and full of [`APPENDS`]. They exceed the limit of the queue.
+async fn full_pair() -> (TestNode, TestNode) {
+    let authority = Authority::create(CLUSTER).unwrap();
     let [near, far, link, nowhere] = free_addresses();
     tokio::spawn(slow_link(tokio::net::UdpSocket::bind(link).await.unwrap(), near, far));
-    let mut zero = start(authority, hello(0, 1), &[near, link]);
-    let mut one = start(authority, hello(1, 1), &[nowhere, far]);
+    let tuning = TransportTuning { queue_bytes_max: (APPENDS - 1) * MIB + MIB / 2, ..long_timeouts() };
+    let mut zero =
+        start_with(credentials(&authority, 0), hello(0, 1), &[near, link], Arc::new(Zeros), tuning);
+    let mut one = start(&authority, hello(1, 1), &[nowhere, far]);
     zero.up().await;
     one.up().await;
+    let entries = Bytes::from(vec![7; MIB]);
+    for _ in 0..APPENDS {
+        zero.transport.send(NodeId(1), Lane::Append, GROUP, entries.clone().into()).unwrap();
+    }
     (zero, one)
+}
+
+fn assert_most_appends_still_wait(receiver: &TestNode) {
+    let arrived = receiver.transport.metrics().frames_received.get();
+    assert!(arrived < wide(APPENDS / 2), "it has waited for {arrived} of {APPENDS} appends");
 }
 
 /// Regression: while one producer filled a link, no transaction committed, and the verdict said "no leader". RPCs had
 /// a lower priority than appends, and the priorities of quinn 0.11 are strict.
 #[tokio::test]
 async fn requests_and_responses_do_not_wait_for_the_appends_that_fill_a_link() {
-    const APPENDS: u64 = 32;
-    let (zero, mut one) = slow_pair(&Authority::create(CLUSTER).unwrap()).await;
-    let entries = Bytes::from(vec![7; MIB]);
-    for _ in 0..APPENDS {
-        zero.transport.send(NodeId(1), Lane::Append, GROUP, entries.clone().into()).unwrap();
-    }
+    let (zero, mut one) = full_pair().await;
     one.message().await;
 
     let request = Bytes::from_static(b"permit");
     assert_eq!(zero.transport.ask(NodeId(1), request.clone()).await.unwrap(), request);
     assert_eq!(one.transport.ask(NodeId(0), request.clone()).await.unwrap(), request);
 
-    let arrived = one.transport.metrics().frames_received.get();
-    assert!(arrived < APPENDS / 2, "the RPCs have waited for {arrived} of {APPENDS} appends");
+    assert_most_appends_still_wait(&one);
+}
+
+/// Regression: all groups shared one stream. Beside an import, a small append of another group took 650 ms instead of 4.
+#[tokio::test]
+async fn a_quiet_group_does_not_wait_for_one_that_fills_the_link_and_the_queue() {
+    let (zero, mut one) = full_pair().await;
+
+    let send = |group| zero.transport.send(NodeId(1), Lane::Append, group, numbered(1).into());
+    assert_eq!(send(GROUP), Err(Dropped::Full));
+    assert_eq!(send(GroupId(4)), Ok(()));
+    while one.message().await.2 != numbered(1) {}
+
+    assert_most_appends_still_wait(&one);
+}
+
+/// Regression: transfers had the lowest priority, so a replica behind a full link never got its snapshot.
+#[tokio::test]
+async fn a_transfer_gets_its_share_of_a_full_link() {
+    let (_zero, mut one) = full_pair().await;
+    one.message().await;
+
+    let mut transfer = one.transport.fetch(NodeId(0), Bytes::new(), 0).await.unwrap();
+    while transfer.next().await.unwrap().is_some() {}
+
+    assert_most_appends_still_wait(&one);
+}
+
+/// quinn takes all of these messages at once. They would fill the window of the connection if they no longer counted.
+#[tokio::test]
+async fn a_message_counts_for_the_limit_until_the_peer_has_it() {
+    let (zero, mut one) = full_pair().await;
+    let send = || zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::from(vec![7; MIB]).into());
+    one.message().await;
+
+    let accepted = (0..APPENDS).filter(|_| send().is_ok()).count();
+    assert!(accepted < APPENDS / 2, "{accepted} more appends were accepted");
+    eventually_async("the link has made space", async || send().is_ok()).await;
+}
+
+/// Forwards the datagrams between `near` and `far`. Later ones overtake every 50th that goes to `far`.
+async fn reordering_link(
+    socket: tokio::net::UdpSocket,
+    near: SocketAddr,
+    far: SocketAddr,
+    overtaken: Arc<AtomicU16>,
+) {
+    let mut datagram = vec![0; 65_536];
+    let mut queue = Vec::new();
+    let mut turns = interval(ROUND_TRIP);
+    loop {
+        tokio::select! {
+            Ok((length, from)) = socket.recv_from(&mut datagram) => {
+                if from == far {
+                    drop(socket.send_to(&datagram[..length], near).await);
+                } else if length <= MTU {
+                    queue.push(datagram[..length].to_vec());
+                }
+            }
+            _ = turns.tick() => {
+                overtaken.fetch_add(reorder(&mut queue), Ordering::Relaxed);
+                send_one_by_one(&socket, std::mem::take(&mut queue), far).await;
+            }
+        }
+    }
+}
+
+/// Moves every 50th datagram behind later ones. Returns their number.
+fn reorder(datagrams: &mut [Vec<u8>]) -> u16 {
+    let mut moved = 0;
+    for run in datagrams.chunks_mut(50).filter_map(|chunk| chunk.get_mut(..=OVERTAKING)) {
+        run.rotate_left(1);
+        moved += 1;
+    }
+    moved
+}
+
+/// Lets the receiver see each datagram before the next one arrives.
+async fn send_one_by_one(socket: &tokio::net::UdpSocket, datagrams: Vec<Vec<u8>>, to: SocketAddr) {
+    for datagram in datagrams {
+        drop(socket.send_to(&datagram, to).await);
+        tokio::task::yield_now().await;
+    }
+}
+
+/// More than a receiver leaves unacknowledged.
+const OVERTAKING: usize = 30;
+const OVERTAKEN: u16 = 20;
+const MTU: usize = 1_500;
+const ROUND_TRIP: Duration = Duration::from_millis(20);
+
+/// Regression: with 1 % of the packets 0.5 ms late, replication fell to a tenth of its rate. quinn 0.11 takes a packet
+/// for lost once three later ones have arrived, and never revises that.
+#[tokio::test]
+async fn overtaken_packets_do_not_count_as_lost() {
+    let authority = Authority::create(CLUSTER).unwrap();
+    let [near, far, link, nowhere] = free_addresses();
+    let (socket, overtaken) = (tokio::net::UdpSocket::bind(link).await.unwrap(), Arc::<AtomicU16>::default());
+    tokio::spawn(reordering_link(socket, near, far, Arc::clone(&overtaken)));
+    let mut zero = start(&authority, hello(0, 1), &[near, link]);
+    let mut one = start(&authority, hello(1, 1), &[nowhere, far]);
+    zero.up().await;
+
+    while overtaken.load(Ordering::Relaxed) < OVERTAKEN {
+        zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::from(vec![7; 100_000]).into()).unwrap();
+        one.message().await;
+    }
+
+    let counts = zero.transport.links()[0];
+    assert!(counts.lost_packets < u64::from(OVERTAKEN / 2), "{counts:?}");
 }

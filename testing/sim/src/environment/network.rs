@@ -9,11 +9,13 @@
 //!    starts again.
 //! 4. RPCs and transfers of snapshots use the same links. They run in the process that serves them,
 //!    and end with it.
+//! 5. A link may have a limited bandwidth, which its streams share as those of the real transport do (`wire`).
 //!
 //! Not here: the byte format of connections, and which faults occur ([`crate::faults`]).
 
 mod calls;
 mod messages;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,6 +32,7 @@ use crate::chance::Chance;
 use crate::node::Report;
 use crate::schedule::Micros;
 use crate::settings::NetworkSettings;
+use wire::Wire;
 
 /// A connection without contact for this time is lost.
 const SILENCE_MICROS: u64 = 1_000_000;
@@ -46,6 +49,8 @@ struct State {
     /// The connections, with the lower node id first.
     connections: BTreeMap<(NodeId, NodeId), Connection>,
     serial: u64,
+    /// The number of the last RPC or transfer.
+    calls: u64,
     /// The directions that are cut: sender and receiver.
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Set once the network is repaired. Then no message is lost or delayed for long.
@@ -68,6 +73,8 @@ pub struct Counts {
     pub interrupted: u64,
     /// RPCs whose answer was lost.
     pub lost_answers: u64,
+    /// Messages that a link was too full for.
+    pub overflows: u64,
 }
 
 /// One running node.
@@ -94,6 +101,15 @@ struct Peer {
 struct Connection {
     /// When both directions worked last.
     heard: Micros,
+    /// Each direction, by its sender.
+    directions: BTreeMap<NodeId, Direction>,
+}
+
+#[derive(Default)]
+struct Direction {
+    wire: Wire,
+    sent_packets: u64,
+    lost_packets: u64,
 }
 
 impl fmt::Debug for Links {
@@ -121,7 +137,8 @@ impl State {
         }
         self.serial = self.serial.saturating_add(1);
         let serial = self.serial;
-        self.connections.insert((one.min(other), one.max(other)), Connection { heard: now });
+        self.connections
+            .insert((one.min(other), one.max(other)), Connection { heard: now, directions: BTreeMap::new() });
         for (here, facts) in [(one, of_other), (other, of_one)] {
             if let Some(end) = self.ends.get_mut(&here) {
                 end.peers.insert(facts.peer.node, Peer { facts, is_member: false, serial });
@@ -179,6 +196,7 @@ impl Links {
                 ends: BTreeMap::new(),
                 connections: BTreeMap::new(),
                 serial: 0,
+                calls: 0,
                 cut: BTreeSet::new(),
                 calm: false,
                 is_watched: false,
@@ -232,6 +250,11 @@ impl Links {
     /// Cuts a link in one direction.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.state().cut.insert((from, to));
+    }
+
+    /// From now on, the links of this node lose packets.
+    pub fn make_lossy(&self, node: Option<u64>) {
+        self.state().settings.lossy_node = node;
     }
 
     /// Restores all links. Messages can still be lost, delayed or duplicated.

@@ -6,8 +6,11 @@ use bytes::Bytes;
 use tidelog_consensus::transport::{Asker, BulkObject, Later, Receivers, Remote, Transfer, TransportError};
 use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::lengths::narrow;
 use tokio::sync::oneshot;
 
+use super::messages::control_lane;
+use super::wire::Stream;
 use super::{Link, Peer};
 use crate::environment::processes::Process;
 use crate::node::Report;
@@ -31,7 +34,21 @@ struct Server {
     serial: u64,
 }
 
+/// The connection and the stream of a call.
+#[derive(Clone, Copy)]
+struct Route {
+    serial: u64,
+    stream: Stream,
+}
+
 impl Link {
+    /// A new stream of the connection with this number.
+    fn open_stream(&self, serial: u64) -> Route {
+        let mut state = self.links.state();
+        state.calls += 1;
+        Route { serial, stream: Stream::Call(state.calls) }
+    }
+
     /// The other end of the connection to `node`.
     fn server(&self, node: NodeId) -> Result<Server, TransportError> {
         let state = self.links.state();
@@ -47,10 +64,20 @@ impl Link {
 
     /// Waits as long as a message needs in one direction. QUIC repeats lost packets, so a message is
     /// lost only with its connection.
-    async fn travel(&self, from: NodeId, to: NodeId, serial: u64) -> Result<(), TransportError> {
+    async fn travel(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        route: Route,
+        bytes: usize,
+    ) -> Result<(), TransportError> {
+        let Route { serial, stream } = route;
         let node = if from == self.node { to } else { from };
         loop {
-            let arrival = self.links.state().arrivals(from, to).first().copied();
+            let now = self.process.time();
+            let queued = self.links.state().transmit(from, to, stream, bytes, now);
+            let delay = self.links.state().arrivals(from, to).first().copied();
+            let arrival = queued.zip(delay).map(|(queued, delay)| queued + delay);
             self.process.sleep(Duration::from_micros(arrival.unwrap_or(CUT_PAUSE))).await;
             if self.server(node)?.serial != serial {
                 return Err(TransportError::NotConnected { node });
@@ -64,7 +91,8 @@ impl Link {
     /// Sends an RPC and returns the answer.
     pub(super) async fn call(&self, node: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
         let Server { process, receivers, caller, serial } = self.server(node)?;
-        self.travel(self.node, node, serial).await?;
+        let route = self.open_stream(serial);
+        self.travel(self.node, node, route, request.len()).await?;
         let (done, answer) = oneshot::channel();
         let asker = Asker { hello: caller.facts.peer, origin: caller.facts.origin, member: caller.is_member };
         process.spawn(Box::pin(async move {
@@ -83,19 +111,21 @@ impl Link {
             self.process.sleep(GIVE_UP).await;
             return Err(unanswered());
         };
-        self.travel(node, self.node, serial).await.map_err(|_| unanswered())?;
+        let bytes = answer.as_ref().map_or(0, Bytes::len);
+        self.travel(node, self.node, route, bytes).await.map_err(|_| unanswered())?;
         answer.map_err(|reason| TransportError::BulkRefused { node, reason })
     }
 
     /// Sends an echo, and returns when it has come back. A paused process answers when it continues.
     pub(super) async fn round_trip(&self, node: NodeId, within: Duration) -> Result<(), TransportError> {
         let Server { process, serial, .. } = self.server(node)?;
+        let route = Route { serial, stream: Stream::Lane(control_lane()) };
         let there_and_back = async {
-            self.travel(self.node, node, serial).await?;
+            self.travel(self.node, node, route, 0).await?;
             let (done, answer) = oneshot::channel();
             process.spawn(Box::pin(async move { done.send(()).unwrap_or_default() }));
             answer.await.map_err(|_| TransportError::NotConnected { node })?;
-            self.travel(node, self.node, serial).await
+            self.travel(node, self.node, route, 0).await
         };
         let late =
             TransportError::Timeout { peer: Remote::Node(node), action: "answer an echo", limit: within };
@@ -111,12 +141,13 @@ impl Link {
         position: u64,
     ) -> Result<Box<dyn Transfer>, TransportError> {
         let Server { receivers, serial, .. } = self.server(from)?;
-        self.travel(self.node, from, serial).await?;
+        let route = self.open_stream(serial);
+        self.travel(self.node, from, route, request.len()).await?;
         let object = receivers.bulk.open(self.node, request);
         let object = object
             .map_err(|reason| TransportError::BulkRefused { node: from, reason: reason.to_string() })?;
         self.process.report(Report::Fetches { from });
-        Ok(Box::new(Pieces { link: self.clone(), from, serial, object, position }))
+        Ok(Box::new(Pieces { link: self.clone(), from, route, object, position }))
     }
 
     /// Whether the connection ends before the answer to an RPC arrives.
@@ -141,7 +172,7 @@ impl Link {
 struct Pieces {
     link: Link,
     from: NodeId,
-    serial: u64,
+    route: Route,
     object: Box<dyn BulkObject>,
     position: u64,
 }
@@ -149,8 +180,9 @@ struct Pieces {
 impl Transfer for Pieces {
     fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>> {
         Box::pin(async move {
-            self.link.travel(self.from, self.link.node, self.serial).await?;
             let (node, position, total) = (self.from, self.position, self.object.total());
+            let piece_bytes = narrow(total.saturating_sub(position)).min(PIECE_BYTES);
+            self.link.travel(self.from, self.link.node, self.route, piece_bytes).await?;
             let ended = || TransportError::BulkEnded { node, position, total };
             if self.link.interrupts() {
                 return Err(ended());

@@ -6,16 +6,51 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::core::Lane;
 use tidelog_consensus::transport::{
-    Directory, Dropped, Fullness, Identity, Later, Network, Pieces, Receivers, Transfer, TransportError,
-    TransportMetrics,
+    Directory, Dropped, Fullness, Identity, LaneStream, Later, LinkCounts, Network, Pieces, Receivers,
+    Transfer, TransportError, TransportMetrics,
 };
 use tidelog_wire::ids::{GroupId, NodeId};
 
-use super::{Link, State};
+use super::wire::Stream;
+use super::{Link, Peer, State};
 use crate::environment::processes::Process;
 use crate::node::Report;
+use crate::schedule::Micros;
+
+/// Of a thousand packets, a lossy link loses so many.
+const LOSSY_PERMILLE: u64 = 100;
+/// A lost packet arrives so much later.
+const REPEAT_MICROS: u64 = 20_000;
 
 impl State {
+    /// Puts a message on its link, and returns how long the link delays it. `None` if its queue is full.
+    pub(super) fn transmit(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        stream: Stream,
+        bytes: usize,
+        now: Micros,
+    ) -> Option<u64> {
+        let Some(connection) = self.connections.get_mut(&(from.min(to), from.max(to))) else {
+            return Some(0);
+        };
+        let direction = connection.directions.entry(from).or_default();
+        direction.sent_packets += 1;
+        if self.calm {
+            return Some(0);
+        }
+        let is_lossy = self.settings.lossy_node.is_some_and(|node| [from, to].contains(&NodeId(node)));
+        let is_lost = is_lossy && self.chance.permille(LOSSY_PERMILLE);
+        direction.lost_packets += u64::from(is_lost);
+        let queued = match self.settings.bytes_per_second {
+            Some(bytes_per_second) => direction.wire.send(stream, bytes, bytes_per_second, now),
+            None => Some(0),
+        };
+        self.counts.overflows += u64::from(queued.is_none());
+        Some(queued? + if is_lost { REPEAT_MICROS } else { 0 })
+    }
+
     /// The delay of each copy of a message. Empty if the message is lost.
     pub(super) fn arrivals(&mut self, from: NodeId, to: NodeId) -> Vec<u64> {
         if self.cut.contains(&(from, to)) {
@@ -56,8 +91,11 @@ impl Link {
     fn deliver(
         &self,
         to: NodeId,
+        stream: LaneStream,
+        bytes: usize,
         receive: impl Fn(&Process<Report>, &Receivers) + Clone + Send + 'static,
     ) -> Result<(), Dropped> {
+        let now = self.process.time();
         let mut state = self.links.state();
         let own = state.ends.get(&self.node).filter(|own| own.process.number == self.process.number);
         // A killed process sends nothing, although its tasks are dropped only afterwards.
@@ -68,6 +106,7 @@ impl Link {
             return Err(Dropped::Guest);
         }
         let (from, serial) = (self.node, peer.serial);
+        let queued = state.transmit(from, to, Stream::Lane(stream), bytes, now).ok_or(Dropped::Full)?;
         for delay in state.arrivals(from, to) {
             // The peer's process may have ended. The sender does not know that yet.
             let Some(end) = state.ends.get(&to) else { return Ok(()) };
@@ -79,17 +118,21 @@ impl Link {
                     receive(&process, &receivers);
                 }
             };
-            end.process.spawn_after(delay, Box::pin(arrival));
+            end.process.spawn_after(queued + delay, Box::pin(arrival));
         }
         Ok(())
     }
+}
+
+pub(super) fn control_lane() -> LaneStream {
+    LaneStream::of(Lane::Control, GroupId::META)
 }
 
 impl Network for Link {
     fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped> {
         let message = message.joined();
         let (from, session, is_watched) = (self.node, self.session, self.links.state().is_watched);
-        self.deliver(to, move |process, receivers| {
+        self.deliver(to, LaneStream::of(lane, group), message.len(), move |process, receivers| {
             if is_watched {
                 process.report(Report::Accepts { session, group, message: message.clone() });
             }
@@ -101,8 +144,9 @@ impl Network for Link {
         let from = self.node;
         for peer in self.connected() {
             // The node repeats the report as long as its disk is full.
-            let _sent =
-                self.deliver(peer.node, move |_, receivers| receivers.events.disk_full(from, fullness));
+            let _sent = self.deliver(peer.node, control_lane(), 0, move |_, receivers| {
+                receivers.events.disk_full(from, fullness);
+            });
         }
     }
 
@@ -149,6 +193,24 @@ impl Network for Link {
         let own = state.ends.get(&self.node).filter(|own| own.process.number == self.process.number);
         let peers = own.into_iter().flat_map(|own| own.peers.values());
         peers.map(|peer| (peer.facts.peer, peer.is_member)).collect()
+    }
+
+    fn links(&self) -> Vec<LinkCounts> {
+        let state = self.links.state();
+        let own = state.ends.get(&self.node).filter(|own| own.process.number == self.process.number);
+        let members = own.into_iter().flat_map(|own| &own.peers).filter(|(_, peer)| peer.is_member);
+        let counts = |(node, peer): (&NodeId, &Peer)| {
+            let connection = state.connections.get(&(self.node.min(*node), self.node.max(*node)))?;
+            let direction = connection.directions.get(&self.node)?;
+            Some(LinkCounts {
+                node: *node,
+                connection: peer.serial,
+                round_trip: Duration::from_micros(2 * state.settings.delay_micros),
+                sent_packets: direction.sent_packets,
+                lost_packets: direction.lost_packets,
+            })
+        };
+        members.filter_map(counts).collect()
     }
 
     fn metrics(&self) -> Arc<TransportMetrics> {
