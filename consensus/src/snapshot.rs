@@ -27,7 +27,7 @@
 //! | memory of a serving node | one manifest per group; 128 KiB per transfer, and quinn's windows |
 //! | concurrent transfers | `bulk_served_max` served by a node, `bulk_fetched_max` fetched from one |
 //! | rate | the serving node delays the pieces: see [`BulkObject::delay`](crate::transport::BulkObject::delay) |
-//! | disk of the fetching node | the missing bytes, and the incomplete segments; refused before the first byte if less than 64 MiB would remain free |
+//! | disk of the fetching node | the missing bytes, and the incomplete segments; refused before the first byte if less than 64 MiB would remain free, even without the segments that the snapshot has made obsolete |
 //! | disk of the exporting node | files pinned by an export: until no node has fetched new bytes for 60 s; on a full disk at most one hour |
 //! | time | 10 s without a byte, then the next node; five rounds over all nodes without progress, then new metadata from the leader |
 //! | leftovers of an abandoned fetch | its staged files, for ten minutes; no pin and no transfer slot |
@@ -42,6 +42,7 @@ mod fetch;
 pub mod fuzzing;
 mod install;
 mod manifest;
+mod obsolete;
 mod request;
 mod reuse;
 mod sources;
@@ -56,5 +57,6 @@ pub use export::{Exports, build_manifest};
 pub use fetch::{Ended, Fetcher, Next, StagedSnapshot};
 pub use install::{are_in_place, finish_repair, forget_repair, install, repair, staged_checkpoint};
 pub use manifest::{LogFiles, Manifest, ManifestFault, SegmentFile, digest};
+pub use obsolete::{forget_obsolete, remove_obsolete, remove_obsolete_again};
 pub use request::{SnapshotPart, SnapshotRequest};
 pub use staging::{discard_staged, staged_groups};

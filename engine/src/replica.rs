@@ -14,6 +14,7 @@
 mod adopt;
 mod copying;
 pub(crate) mod engine;
+mod obsolete;
 mod sealed_reader;
 mod transfer;
 

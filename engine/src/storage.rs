@@ -27,6 +27,7 @@ pub mod sync_baseline;
 pub(crate) mod writer_files;
 
 pub use disk_use::bytes_below;
+pub(crate) use disk_use::preallocated_below;
 pub use failed_syncs::write_again;
 pub use handle_retry::with_handle;
 
@@ -145,6 +146,10 @@ pub trait Storage: fmt::Debug + Send + Sync + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Bytes free to an ordinary user on the file system that holds `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
+    /// Whether that file system allocates space behind the end of growing files, and frees it before it is full. XFS does.
+    fn preallocates(&self, _dir: &Path) -> bool {
+        false
+    }
     /// Metadata of the file or directory at `path`.
     fn facts(&self, path: &Path) -> io::Result<FileFacts>;
     /// Limit of open files of this process. `None` if there is no limit.

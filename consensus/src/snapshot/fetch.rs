@@ -285,7 +285,7 @@ impl Fetcher {
         let missing = wanted
             .iter()
             .filter(|(log, file)| !self.lies_somewhere(*log, file))
-            .map(|(_, file)| file.length)
+            .map(|(log, file)| file.length.saturating_sub(self.staged_bytes(*log, file)))
             .fold(0, u64::saturating_add);
         let needed = missing.saturating_add(RESERVE_BYTES);
         if needed > free {
@@ -294,6 +294,12 @@ impl Fetcher {
         let bytes = wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add);
         self.state = State::Files(Files { wanted, bytes, ..Files::default() });
         Ok(())
+    }
+
+    /// The space that an incomplete copy of the file has already.
+    fn staged_bytes(&self, log: LogId, file: &SegmentFile) -> u64 {
+        let part = self.staging.storage.facts(&self.staging.path(log, file.base, Kind::Part));
+        part.map_or(0, |facts| facts.len)
     }
 
     /// Whether the complete file seems to be in staging or in its log, without a full verification.

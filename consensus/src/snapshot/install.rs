@@ -132,7 +132,7 @@ pub fn staged_checkpoint(
     checkpoint.map_err(|fault| SnapshotError::Manifest { group, digest, fault })
 }
 
-fn staging_of(engine: &Engine, group: GroupId) -> Staging {
+pub(super) fn staging_of(engine: &Engine, group: GroupId) -> Staging {
     Staging::new(Arc::clone(engine.storage()), engine.dir(), group)
 }
 

@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: [u8; 8] = *b"TIDEMANI";
 const FORMAT: u16 = 1;
 /// Maximum number of logs in a group.
-const LOGS_MAX: usize = 1 << 20;
+pub(super) const LOGS_MAX: usize = 1 << 20;
 /// Maximum number of files in a log.
 const FILES_MAX: usize = 1 << 20;
 /// Maximum accepted length of a segment, in bytes.

@@ -86,8 +86,11 @@ pub(super) fn find_local(
     if let Some(file) = staging.open(&part, OpenMode::ReadWrite)? {
         let length = file.len().map_err(io(&part, "get the file length"))?;
         if length <= wanted.length && length >= own_length {
-            write_again(&*file, 0..length).map_err(io(&part, "write the file again"))?;
-            return Ok(LocalFile::Part(Part { file, length }));
+            file.sync().map_err(unsynced(&part))?;
+            // With a bad block, or on a full disk, the file is fetched again.
+            if write_again(&*file, 0..length).is_ok() {
+                return Ok(LocalFile::Part(Part { file, length }));
+            }
         }
         drop(file);
         staging.remove(&part)?;
@@ -122,7 +125,7 @@ pub(super) fn cut_back(staging: &Staging, owner: Owner, wanted: &SegmentFile) ->
     Ok(valid)
 }
 
-/// Copies the content of `from`, at most `bytes_max`.
+/// Copies the content of `from` up to its first unreadable piece, at most `bytes_max`. Returns the copied bytes.
 fn copy(from: &dyn File, to: &dyn File, bytes_max: u64) -> std::io::Result<u64> {
     let end = from.len()?.min(bytes_max);
     let mut at = 0u64;
@@ -130,7 +133,9 @@ fn copy(from: &dyn File, to: &dyn File, bytes_max: u64) -> std::io::Result<u64> 
     while at < end {
         let left = usize::try_from(end.saturating_sub(at)).unwrap_or(usize::MAX).min(COPY_BYTES);
         let Some(piece) = buffer.get_mut(..left) else { break };
-        from.read_at(Position(at), piece)?;
+        if from.read_at(Position(at), piece).is_err() {
+            break;
+        }
         to.write_at(Position(at), &[piece])?;
         at += wide(left);
     }

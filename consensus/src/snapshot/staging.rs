@@ -3,6 +3,7 @@
 //! | name | content |
 //! |---|---|
 //! | `manifest` | the complete manifest of the snapshot that is being fetched |
+//! | `obsolete` | the segments that were removed to make space: see `super::obsolete` |
 //! | `repair` | a repair with these files has begun: the last entry of the snapshot (index and term), and the hash of its manifest (8 bytes each, little-endian) |
 //! | `<generation>-<partition>-<base>.part` | an incomplete file; its length is the progress |
 //! | `<generation>-<partition>-<base>.seg` | a complete file, verified and synced |
@@ -29,6 +30,8 @@ use super::error::{SnapshotError, io, unsynced};
 use super::manifest::{Manifest, digest};
 use crate::core::MANIFEST_BYTES_MAX;
 
+/// Name of the record of removed segments.
+pub(super) const OBSOLETE: &str = "obsolete";
 /// Name of the file that exists during a repair.
 const REPAIR: &str = "repair";
 const REPAIR_BYTES: u64 = 24;
@@ -69,6 +72,7 @@ impl Staging {
         let file = self.storage.open(&path, OpenMode::ReadWrite).map_err(io(&path, "open the file"))?;
         let file = Salvage::new(file);
         let length = file.len().map_err(io(&path, "get the file length"))?;
+        file.sync().map_err(unsynced(&path))?;
         write_again(&file, 0..length).map_err(io(&path, "write the file again"))?;
         file.sync().map_err(unsynced(&path))?;
         let dir = log_dir(&self.data_dir, log);
@@ -164,6 +168,7 @@ impl Staging {
         let entries = self.storage.list(&self.dir).map_err(io(&self.dir, "list the directory"))?;
         for entry in entries {
             let claimed = entry.name == "manifest"
+                || entry.name == OBSOLETE
                 || parse_name(&entry.name).is_some_and(|(log, base)| wanted(log, base));
             if !claimed {
                 self.remove(&self.dir.join(&entry.name))?;
@@ -194,13 +199,16 @@ pub fn staged_groups(storage: &dyn Storage, data_dir: &Path) -> Vec<GroupId> {
     entries.iter().filter_map(|entry| entry.name.parse().ok()).map(GroupId).collect()
 }
 
-/// Removes all staged files of a group. No fetch or installation of the group may run.
+/// Removes the staged files of a group, but not the record of obsolete segments. No fetch or installation of the group may run.
 ///
 /// # Errors
 /// The operating system's error. Some files may remain.
 pub fn discard_staged(storage: &Arc<dyn Storage>, data_dir: &Path, group: GroupId) -> io::Result<()> {
     let staging = Staging::new(Arc::clone(storage), data_dir, group);
     match staging.repair() {
+        Ok(None) if storage.facts(&staging.dir.join(OBSOLETE)).is_ok() => {
+            staging.sweep(|_, _| false).map_err(io::Error::other)
+        }
         Ok(None) => staging.discard(),
         Ok(Some(_)) | Err(_) => Err(io::Error::other("a repair needs them")),
     }

@@ -7,8 +7,9 @@
 //! again and writes resume. A reserve left by an earlier run is reused.
 //!
 //! After a crash the file may have its full length without occupying disk space. So the reserve is
-//! filled with zeros and synced, and only then marked in its first bytes. A file without this mark
-//! is filled again from the start.
+//! filled and synced, and only then marked in its first bytes. A file without this mark is filled
+//! again from the start. The bytes are noise, because zeros occupy almost nothing on a file system
+//! that compresses.
 //!
 //! Allocating the reserve writes and syncs all of it, and no append of an embedded log should wait
 //! for that. Appends therefore resume without the reserve once the free space is at least twice its
@@ -21,15 +22,20 @@
 //! all of them retry. A counter of releases tells each thread whether the reserve was released
 //! after its operation began.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
+use tidelog_wire::lengths::{narrow, wide};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::locks::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex, TryLockError, locked};
-use crate::storage::{OpenMode, Position, Storage};
+use crate::storage::{File, OpenMode, Position, Storage};
 
 /// Length of the mark at the beginning of a complete reserve.
 const MARK_BYTES: usize = 16;
+/// Bytes that are filled with one write.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// State of the disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +73,8 @@ pub(crate) struct DiskReserve {
     given: AtomicU64,
     /// The operating system reported free space although the disk was full.
     misled: AtomicBool,
+    /// Bytes that the file system counts as used, but frees before it is full.
+    preallocated: AtomicU64,
     changing: Mutex<()>,
 }
 
@@ -79,6 +87,7 @@ impl DiskReserve {
             held: AtomicBool::new(false),
             given: AtomicU64::new(0),
             misled: AtomicBool::new(false),
+            preallocated: AtomicU64::new(0),
             changing: Mutex::new(()),
         }
     }
@@ -138,9 +147,9 @@ impl DiskReserve {
         };
         if changing.is_some() && !self.holds() {
             let has_space = free_bytes >= self.reserve_bytes.saturating_mul(2);
-            // Without space for a new one, a reserve of another size is better than none.
+            // Without space for a new one, a reserve of zeros or of another size is better than none.
             let held = match self.found().filter(|_| self.reserve_bytes > 0) {
-                Some(bytes) if bytes == self.reserve_bytes || !has_space => true,
+                Some(found) if found == Found::Current || !has_space => true,
                 Some(_) | None => has_space && self.take(),
             };
             self.held.store(held, Ordering::Release);
@@ -172,7 +181,7 @@ impl DiskReserve {
             opened => opened,
         };
         let filled = file.and_then(|file| {
-            file.prefill(Position::ZERO, self.reserve_bytes)?;
+            fill_with_noise(file.as_ref(), self.reserve_bytes)?;
             file.sync()?;
             file.write_at(Position::ZERO, &[&mark(self.reserve_bytes)])?;
             file.sync()?;
@@ -220,23 +229,55 @@ impl DiskReserve {
         }
     }
 
-    /// Bytes of the complete reserve that an earlier run left, if there is one. Its disk space is
+    /// The complete reserve that an earlier run left, if there is one. Its disk space is
     /// already allocated, however little is free.
-    fn found(&self) -> Option<u64> {
+    fn found(&self) -> Option<Found> {
         let mut read = [0; MARK_BYTES];
         let file = self.storage.open(&self.data_dir.join("reserve"), OpenMode::Read).ok()?;
         file.read_at(Position::ZERO, &mut read).ok()?;
         let bytes = u64::from_le_bytes(*read.last_chunk()?);
-        (read == mark(bytes) && file.len().ok()? >= bytes).then_some(bytes)
+        if read != mark(bytes) || file.len().ok()? < bytes {
+            return None;
+        }
+        let behind_mark = file.read(Position(wide(MARK_BYTES)), size_of::<u64>());
+        let has_zeros = behind_mark.is_ok_and(|read| read.iter().all(|byte| *byte == 0));
+        Some(if bytes == self.reserve_bytes && !has_zeros { Found::Current } else { Found::Outdated })
+    }
+
+    /// From now on, so many bytes count as free that the file system reports as used.
+    pub(crate) fn set_preallocated(&self, bytes: u64) {
+        self.preallocated.store(bytes, Ordering::Relaxed);
     }
 
     /// Free bytes available to this process. If they cannot be queried, the disk counts as empty.
     fn free_bytes(&self) -> u64 {
-        self.storage.free_bytes(&self.data_dir).unwrap_or_else(|error| {
+        let reported = self.storage.free_bytes(&self.data_dir).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot query the free space of the disk");
             u64::MAX
-        })
+        });
+        reported.saturating_add(self.preallocated.load(Ordering::Relaxed))
     }
+}
+
+/// A complete reserve of an earlier run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    Current,
+    /// It has another size, or the zeros that releases 0.1 and 0.2 wrote.
+    Outdated,
+}
+
+/// Writes bytes that neither compress nor repeat.
+fn fill_with_noise(file: &dyn File, bytes: u64) -> io::Result<()> {
+    let mut piece = vec![0; PIECE_BYTES];
+    for start in (0..bytes).step_by(PIECE_BYTES) {
+        for (number, word) in (start..).zip(piece.as_chunks_mut().0) {
+            *word = xxh3_64(&number.to_le_bytes()).to_le_bytes();
+        }
+        piece.truncate(narrow(bytes - start));
+        file.write_at(Position(start), &[&piece])?;
+    }
+    Ok(())
 }
 
 /// The mark at the beginning of a complete reserve of `reserve_bytes` bytes.
@@ -251,11 +292,31 @@ fn mark(reserve_bytes: u64) -> [u8; MARK_BYTES] {
 #[cfg(all(test, not(feature = "interleave")))]
 mod tests {
     use std::cell::Cell;
-    use std::io;
+    use std::collections::BTreeSet;
 
     use super::*;
     use crate::storage::io_errors::is_full;
     use crate::storage::sim_disk::SimDisk;
+
+    /// Regression: on btrfs with compression, a reserve of 64 MiB of zeros occupied 2 MiB, so its release freed nothing.
+    #[test]
+    fn a_reserve_of_zeros_is_replaced_by_one_that_no_file_system_can_compress() {
+        const BYTES: u64 = 200_000;
+        let (disk, dir) = (SimDisk::new(7), Path::new("/data"));
+        disk.create_dir(dir).unwrap();
+        let old = disk.open(&dir.join("reserve"), OpenMode::CreateNew).unwrap();
+        old.prefill(Position::ZERO, BYTES).unwrap();
+        old.write_at(Position::ZERO, &[&mark(BYTES)]).unwrap();
+
+        assert!(DiskReserve::new(disk.storage(), dir, BYTES).look().reserve_held);
+
+        let bytes = crate::storage::read_whole(&disk, &dir.join("reserve"), BYTES).unwrap();
+        let words: BTreeSet<&[u8]> = bytes.chunks(8).collect();
+        assert_eq!(wide(words.len()), BYTES / 8, "no word may repeat");
+        let changes = disk.changes();
+        assert!(DiskReserve::new(disk.storage(), dir, BYTES).look().reserve_held);
+        assert_eq!(disk.changes(), changes, "the next start keeps it");
+    }
 
     /// Regression: eight logs found the disk full at the same time. The first released the reserve.
     /// The others were told that no reserve was left and did not open, although there was space by

@@ -9,6 +9,8 @@
 //! A start from a checkpoint also needs the later frames that the raft log refers to. So a checkpoint before the last
 //! reference of its group names all files of its logs from their start on.
 //!
+//! There is one exception: no checkpoint keeps files that the group has made obsolete (`crate::replica::obsolete`).
+//!
 //! Files are never unlinked with the lock held. They are first recorded as being unlinked.
 //! Operations that rely on the existing files (opening a log, a pin, an adoption) wait until these
 //! are gone. Appends, reads, trims and checkpoints do not wait.
@@ -18,7 +20,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{RangeBounds, RangeInclusive};
+use std::ops::{Range, RangeBounds, RangeInclusive};
 
 use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 
@@ -97,6 +99,8 @@ struct RetentionState {
     named: BTreeMap<GroupId, Vec<Named>>,
     /// The last entry of each group whose batch only a segment has.
     referred: BTreeMap<GroupId, RaftIndex>,
+    /// The offset below which no replica needs the records of a log, whatever the checkpoints of this one say.
+    obsolete: BTreeMap<LogId, Offset>,
     pins: BTreeMap<u64, Pinned>,
     next_pin: u64,
     /// Files to unlink as soon as nothing names them, with their end offset.
@@ -168,6 +172,19 @@ impl FileRetention {
         let mut state = locked(&self.state);
         let last = state.referred.entry(group).or_default();
         *last = index.max(*last);
+    }
+
+    /// Registers that no replica needs the records of `log` below `end`.
+    pub(crate) fn declare_obsolete(&self, log: LogId, end: Offset) {
+        let mut state = locked(&self.state);
+        let known = state.obsolete.entry(log).or_default();
+        *known = end.max(*known);
+    }
+
+    /// The part of `range` that is not obsolete. It may be empty.
+    pub(crate) fn without_obsolete(&self, log: LogId, range: Range<Offset>) -> Range<Offset> {
+        let obsolete_end = locked(&self.state).obsolete.get(&log).copied().unwrap_or_default();
+        range.start.max(obsolete_end).min(range.end)..range.end
     }
 
     /// Begins to replace a segment by a compacted one. `None` if a pin names it, or if a kept checkpoint has it
@@ -378,10 +395,11 @@ impl RetentionState {
     }
 
     fn must_stay(&self, key: SegmentKey, end: Offset) -> bool {
+        let is_obsolete = self.obsolete.get(&key.0).is_some_and(|obsolete_end| end <= *obsolete_end);
+        let is_named = || self.named.values().flatten().any(|named| reaches_into(&named.logs, key, end));
         !self.writes_in_doubt.is_empty()
-            || self.named.values().flatten().any(|named| reaches_into(&named.logs, key, end))
+            || (!is_obsolete && (is_named() || self.may_be_referred(key.0, end)))
             || self.pins.values().any(|pinned| pinned.names(key, end))
-            || self.may_be_referred(key.0, end)
     }
 
     /// Whether a kept checkpoint may need a file of `log` that ends at `end`, for a later reference.

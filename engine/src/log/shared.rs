@@ -282,6 +282,7 @@ impl LogShared {
 
     pub(crate) fn mark_damaged(&self, range: Range<Offset>) {
         self.refusals.end(&range);
+        let range = self.core.retention.without_obsolete(self.id, range);
         let news = locked(&self.damage).mark(range.clone());
         if news {
             tracing::error!(log = %self.id, start = %range.start, end = %range.end, "offsets are damaged on this node");

@@ -36,7 +36,7 @@ use crate::segment::walk::{Depth, Walk, Walked};
 use crate::segment::{LogTag, read_header};
 use crate::storage::moving::{Unreadable, copy_to, kind_of, remove_tree};
 use crate::storage::parallel::in_parallel;
-use crate::storage::{File, OpenMode, Position, Storage, is_gone};
+use crate::storage::{File, OpenMode, Position, Storage, is_gone, preallocated_below};
 use crate::transactions::{LogTransactions, TransactionStep};
 
 /// A log to open: see [`Engine::open_log`].
@@ -145,6 +145,15 @@ impl Engine {
         is_full: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         self.core.reserve.with_reserve(attempt, is_full)
+    }
+
+    /// Measures the space that the file system has [preallocated](Storage::preallocates) for segments. It counts as free
+    /// until the next call. Reads the metadata of each segment, so it may block.
+    pub fn measure_preallocation(&self) {
+        let storage = self.core.storage.as_ref();
+        if storage.preallocates(&self.core.data_dir) {
+            self.core.reserve.set_preallocated(preallocated_below(storage, &self.core.logs_dir()));
+        }
     }
 
     /// As [`Engine::with_reserve`], with the reserve of the disk that has the raft log.

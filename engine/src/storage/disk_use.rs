@@ -4,13 +4,26 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{EntryKind, Storage};
+use super::{EntryKind, FileFacts, Storage};
 
 /// Limit of files examined. The result for a larger directory covers only these.
 const FILES_MAX: usize = 20_000;
+/// The largest block of a file system.
+const BLOCK_BYTES_MAX: u64 = 64 << 10;
 
 /// Disk space used by the files below `dir`. Files that vanish meanwhile count as zero.
 pub fn bytes_below(storage: &dyn Storage, dir: &Path) -> u64 {
+    sum_below(storage, dir, |facts| facts.disk_bytes)
+}
+
+/// Disk space that the files below `dir` have behind their ends, without their last blocks.
+pub(crate) fn preallocated_below(storage: &dyn Storage, dir: &Path) -> u64 {
+    sum_below(storage, dir, |facts| {
+        facts.disk_bytes.saturating_sub(facts.len).saturating_sub(BLOCK_BYTES_MAX)
+    })
+}
+
+fn sum_below(storage: &dyn Storage, dir: &Path, count: fn(FileFacts) -> u64) -> u64 {
     let mut bytes: u64 = 0;
     let mut files: usize = 0;
     let mut dirs: Vec<PathBuf> = vec![dir.to_path_buf()];
@@ -21,7 +34,7 @@ pub fn bytes_below(storage: &dyn Storage, dir: &Path) -> u64 {
                 EntryKind::Directory => dirs.push(path),
                 EntryKind::File => {
                     files += 1;
-                    bytes = bytes.saturating_add(storage.facts(&path).map_or(0, |facts| facts.disk_bytes));
+                    bytes = bytes.saturating_add(storage.facts(&path).map_or(0, count));
                 }
                 EntryKind::Other => {}
             }
@@ -50,6 +63,20 @@ mod tests {
         }
         assert_eq!(bytes_below(storage.as_ref(), Path::new("/d")), 60);
         assert_eq!(bytes_below(storage.as_ref(), Path::new("/nowhere")), 0);
+    }
+
+    /// Regression: on XFS, 40 growing partitions of 663 MiB held 940 MiB, and the node refused records.
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "only the file system itself preallocates")]
+    fn space_behind_the_end_of_a_file_counts_as_preallocated() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("plain"), vec![1; 100_001]).unwrap();
+        assert_eq!(preallocated_below(&OsStorage, dir.path()), 0);
+
+        let growing = std::fs::File::create(dir.path().join("growing")).unwrap();
+        rustix::fs::fallocate(&growing, rustix::fs::FallocateFlags::KEEP_SIZE, 0, 4 << 20).unwrap();
+        let bytes = preallocated_below(&OsStorage, dir.path());
+        assert!((3 << 20..=4 << 20).contains(&bytes), "{bytes}");
     }
 
     /// Regression: the metric for the size of the raft log counted 32 MiB per file, even where

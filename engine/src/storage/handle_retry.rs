@@ -74,6 +74,10 @@ impl Storage for HandleRetry {
         self.storage.free_bytes(dir)
     }
 
+    fn preallocates(&self, dir: &Path) -> bool {
+        self.storage.preallocates(dir)
+    }
+
     fn facts(&self, path: &Path) -> io::Result<FileFacts> {
         self.storage.facts(path)
     }

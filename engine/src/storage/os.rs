@@ -43,6 +43,8 @@ const PARTS_MAX: usize = 1024;
 const PARTS_FEW: usize = 8;
 /// Unit of the block count that `stat` returns.
 const BLOCK_BYTES: u64 = 512;
+/// The type that `statfs` returns for XFS: the letters `XFSB`.
+const XFS_MAGIC: rustix::fs::FsWord = 0x5846_5342;
 
 /// Attempts to take a lock. `tidelog` briefly takes the lock of a data directory to see whether a
 /// node runs. A node that starts at that moment must not fail.
@@ -121,6 +123,10 @@ impl Storage for OsStorage {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let facts = rustix::fs::statvfs(or_here(dir))?;
         Ok(facts.f_bavail.saturating_mul(facts.f_frsize))
+    }
+
+    fn preallocates(&self, dir: &Path) -> bool {
+        rustix::fs::statfs(or_here(dir)).is_ok_and(|facts| facts.f_type == XFS_MAGIC)
     }
 
     fn facts(&self, path: &Path) -> io::Result<FileFacts> {

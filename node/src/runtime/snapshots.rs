@@ -34,7 +34,8 @@ use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapsh
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::snapshot::{
     Ended, Exports, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot,
-    are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
+    are_in_place, build_manifest, discard_staged, finish_repair, install, remove_obsolete,
+    remove_obsolete_again, staged_groups,
 };
 use tidelog_consensus::transport::{BulkObject, BulkSource, Network, ServeError};
 use tidelog_engine::directory::Clock;
@@ -384,6 +385,7 @@ fn finish_install(
         if let Some(checkpoint) = &repaired {
             remove_deleted(engine, checkpoint, &before);
         }
+        remove_obsolete_again(engine, group);
         return Ok(repaired.is_some());
     };
     let request = InstallSnapshot { group, mark, hard_state: log.hard_state };
@@ -546,7 +548,7 @@ impl SnapshotManager {
         let Some(staging_lock) = staging_lock else { return };
         let _guard = staging_lock.lock().await;
         let result = match self.is_wanted(&offer) {
-            true => self.fetch_all(offer, Vec::new()).await,
+            true => self.fetch_making_space(offer).await,
             false => return,
         };
         let FetchSnapshot { group, snapshot, digest, .. } = offer;
@@ -569,6 +571,27 @@ impl SnapshotManager {
             }
         };
         self.inbox.push_input(Input::SnapshotStaged { group, snapshot, result: staged });
+    }
+
+    /// As [`Self::fetch_all`]. If the disk is too full, removes the segments that the snapshot has made obsolete, and tries again.
+    async fn fetch_making_space(
+        &self,
+        offer: FetchSnapshot,
+    ) -> Result<Option<(StagedSnapshot, Pin)>, SnapshotError> {
+        let full = match self.fetch_all(offer, Vec::new()).await {
+            Err(full @ SnapshotError::DiskFull { .. }) => full,
+            fetched => return fetched,
+        };
+        let Some(Open { engine, .. }) = self.files() else { return Ok(None) };
+        let group = offer.group;
+        let segments =
+            remove_obsolete(&engine, group, offer.digest).map_err(|error| self.end_if_fatal(error))?;
+        drop(engine);
+        if segments == 0 {
+            return Err(full);
+        }
+        tracing::warn!(%group, segments, "made space for a snapshot: removed segments that the group has trimmed");
+        self.fetch_all(offer, Vec::new()).await
     }
 
     /// Releases the fetch of the group. Its snapshot was installed, or is no longer needed.

@@ -216,10 +216,14 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reports a missing segment and marks its range as damaged.
+    /// Reports a missing segment and marks its range as damaged, unless it is obsolete.
     pub(crate) fn lost(&mut self, path: &Path, from: Offset, to: Offset) {
+        let needed = self.core.retention.without_obsolete(self.id, from..to);
+        if from < to && needed.is_empty() {
+            return;
+        }
         if self.judge(path, Position::ZERO, MarkSide::BelowMark, Seen::Missing) == RecoveryAction::Corrupt {
-            self.mark(from, to);
+            self.mark(needed.start, to);
         }
     }
 

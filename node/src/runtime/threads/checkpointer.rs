@@ -287,6 +287,14 @@ impl Checkpointer {
 
     /// Measures disk space and sizes.
     fn measure(&mut self) {
+        let now = self.clock.now();
+        let is_walk_due =
+            self.measured.walked_at.is_none_or(|walked_at| now.saturating_sub(walked_at) >= WALK_EVERY);
+        // Near the limit, an old figure would refuse records too early or too late.
+        let reported = self.engine.storage().free_bytes(self.engine.dir());
+        if is_walk_due || reported.is_ok_and(|free| free < self.free_bytes_min) {
+            self.engine.measure_preallocation();
+        }
         let space = self.engine.disk_space();
         let raft_space = self.engine.raft_volume().map_or(space, RaftVolume::space);
         let is_low = space.free_bytes < self.free_bytes_min;
@@ -323,7 +331,6 @@ impl Checkpointer {
                 "free disk space has crossed the limit for appends"
             );
         }
-        let now = self.clock.now();
         let full_in = self.measured.forecast.update(now, space.free_bytes);
         self.metrics.set_disk_full_in(full_in);
         if self.measured.forecast.is_warning_due(now, full_in) {
@@ -340,7 +347,7 @@ impl Checkpointer {
             self.measured.spare_bytes = 0;
             self.snapshots.expire_old();
         }
-        if self.measured.walked_at.is_none_or(|walked_at| now.saturating_sub(walked_at) >= WALK_EVERY) {
+        if is_walk_due {
             let logs = self.engine.dir().join("logs");
             self.metrics.segment_bytes.set(bytes_below(self.engine.storage().as_ref(), &logs));
             self.measured.walked_at = Some(now);

@@ -66,6 +66,10 @@ impl Storage for WatchedStorage {
         during("tell its free space", || self.0.free_bytes(dir))
     }
 
+    fn preallocates(&self, dir: &Path) -> bool {
+        during("tell its type", || self.0.preallocates(dir))
+    }
+
     fn facts(&self, path: &Path) -> io::Result<FileFacts> {
         during("describe a file", || self.0.facts(path))
     }

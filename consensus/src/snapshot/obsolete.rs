@@ -1,0 +1,118 @@
+//! Makes space for a snapshot: removes the segments that it no longer has.
+//!
+//! A node that was away has the old records, and its disk may not hold the new ones beside them. A snapshot has only committed
+//! state. So no replica will ever need a record before the first file that it lists for a log.
+//!
+//! 1. Write these offsets durably to the file `obsolete` in staging, but none above the sealed segments of this replica.
+//!    An unsafe recovery may continue from here, and its new records must never count as obsolete.
+//! 2. Let the engine remove the segments before them.
+//! 3. Each start repeats step 2 before it opens the logs, so it takes no missing segment for lost.
+//!
+//! The replica keeps its checkpoints, its raft log and its vote. The file stays until a snapshot is installed.
+//!
+//! | at | size | field | meaning |
+//! |---:|-----:|---|---|
+//! |  0 |    4 | crc32c | of the rest; a file that does not verify is ignored |
+//! |  4 |    4 | `logs` | how many follow |
+//! |  8 |   20 | each log | `generation` (8), `partition` (4), the first offset that is not obsolete (8) |
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use tidelog_engine::replica::Engine;
+use tidelog_engine::storage::{read_whole, replace_file};
+use tidelog_wire::encode_struct;
+use tidelog_wire::fields::Field;
+use tidelog_wire::ids::{GroupId, LogId, Offset};
+
+use super::error::{SnapshotError, io, unsynced};
+use super::install::staging_of;
+use super::manifest::LOGS_MAX;
+use super::staging::{OBSOLETE, staged_groups};
+use crate::core::MANIFEST_BYTES_MAX;
+
+/// The first offset of each log that is not obsolete.
+#[derive(Debug, Default)]
+struct Starts {
+    logs: BTreeMap<LogId, Offset>,
+}
+
+encode_struct!(Starts { logs: map LOGS_MAX });
+
+/// Removes the segments of `group` that the staged snapshot with this digest has made obsolete. Returns their number.
+/// No installation or repair of the group may be under way.
+///
+/// # Errors
+/// [`SnapshotError::Io`], [`SnapshotError::Manifest`]: nothing was removed.
+pub fn remove_obsolete(engine: &Engine, group: GroupId, digest: u64) -> Result<usize, SnapshotError> {
+    let staging = staging_of(engine, group);
+    let Some((manifest, _)) = staging.manifest(digest)? else { return Ok(0) };
+    let checkpoint =
+        manifest.checkpoint().map_err(|fault| SnapshotError::Manifest { group, digest, fault })?;
+    let mut of_snapshot: BTreeMap<LogId, Offset> =
+        checkpoint.logs.iter().map(|log| (log.log, log.state.start)).collect();
+    for (log, file) in manifest.files() {
+        of_snapshot.entry(log).and_modify(|start| *start = file.base.min(*start));
+    }
+    // Another leader may have offered a newer snapshot before.
+    let mut starts = recorded(engine, group)?;
+    for (log, start) in of_snapshot {
+        let Some(sealed_end) = engine.sealed_end(log) else { continue };
+        let known = starts.logs.entry(log).or_default();
+        *known = start.min(sealed_end).max(*known);
+    }
+    let (path, content) = (staging.dir().join(OBSOLETE), starts.to_bytes());
+    let file = [crc32c::crc32c(&content).to_le_bytes().as_slice(), &content].concat();
+    let write = || replace_file(staging.storage.as_ref(), &path, &file);
+    engine
+        .with_reserve(write, |error| error.kind() == ErrorKind::StorageFull)
+        .map_err(io(&path, "write the file"))?;
+    Ok(remove(engine, &starts))
+}
+
+/// Repeats an earlier [`remove_obsolete`]. Call it after an installation or repair is finished, and before the logs are opened.
+/// If the record cannot be read, the missing segments count as damaged.
+pub fn remove_obsolete_again(engine: &Engine, group: GroupId) {
+    match recorded(engine, group) {
+        Ok(starts) => {
+            remove(engine, &starts);
+        }
+        Err(error) => tracing::warn!(%group, "cannot tell which segments are obsolete: {error}"),
+    }
+}
+
+/// Ends the effect of [`remove_obsolete`] on later starts, durably. The removed segments then count as damaged. For an
+/// unsafe recovery, after which the trims that have made them obsolete may never be applied.
+///
+/// # Errors
+/// [`SnapshotError::Io`], [`SnapshotError::SyncFailed`].
+pub fn forget_obsolete(engine: &Engine) -> Result<(), SnapshotError> {
+    for group in staged_groups(engine.storage().as_ref(), engine.dir()) {
+        let staging = staging_of(engine, group);
+        staging.remove(&staging.dir().join(OBSOLETE))?;
+        staging.storage.sync_dir(staging.dir()).map_err(unsynced(staging.dir()))?;
+    }
+    Ok(())
+}
+
+fn remove(engine: &Engine, starts: &Starts) -> usize {
+    let of_log = |(log, start): (&LogId, &Offset)| {
+        let removed = engine.remove_obsolete(*log, *start);
+        removed
+            .inspect_err(|error| tracing::warn!(%log, "cannot remove obsolete segments: {error}"))
+            .unwrap_or(0)
+    };
+    starts.logs.iter().map(of_log).sum()
+}
+
+fn recorded(engine: &Engine, group: GroupId) -> Result<Starts, SnapshotError> {
+    let path = staging_of(engine, group).dir().join(OBSOLETE);
+    let file = match read_whole(engine.storage().as_ref(), &path, MANIFEST_BYTES_MAX) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::FileTooLarge) => Vec::new(),
+        read => read.map_err(io(&path, "read the file"))?,
+    };
+    let verified = file
+        .split_first_chunk()
+        .filter(|(crc, content)| u32::from_le_bytes(**crc) == crc32c::crc32c(content));
+    Ok(verified.and_then(|(_, content)| Starts::from_bytes(content).ok()).unwrap_or_default())
+}
