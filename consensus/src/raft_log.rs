@@ -142,8 +142,10 @@ pub struct InstallMark {
 pub struct GroupLog {
     /// First and last entry after all damaged ones; `None` if the log holds no such entry.
     pub span: Option<Span>,
-    /// The last entry that does not verify or is lost, and the error of reading it.
+    /// The last entry that does not verify, is lost or cannot be read, and the error of reading it.
     pub damaged: Option<(RaftIndex, String)>,
+    /// The last of those that the disk has only refused to read. It may be intact.
+    pub refused: Option<RefusedEntry>,
     /// Runs of equal terms, in order. They cover the span exactly.
     pub terms: Vec<TermRun>,
     /// The entries in the span whose batch is in a segment, in order.
@@ -154,6 +156,31 @@ pub struct GroupLog {
     pub install: Option<InstallMark>,
     /// The replica that owns the log. `None` if it was never written; then the checkpoint names it.
     pub replica: Option<ReplicaId>,
+}
+
+/// An entry that the disk has refused to read [`READ_ATTEMPTS`] times.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedEntry {
+    index: RaftIndex,
+    path: PathBuf,
+    said: String,
+}
+
+/// An entry that the disk refuses so many times is repaired like a damaged one.
+pub const READ_ATTEMPTS: u32 = 3;
+
+/// Runs `read` until the disk does not refuse it, at most [`READ_ATTEMPTS`] times.
+///
+/// # Errors
+/// That of the last attempt.
+pub fn read_patiently<T>(read: impl Fn() -> Result<T, RaftLogError>) -> Result<T, RaftLogError> {
+    for _ in 1..READ_ATTEMPTS {
+        match read() {
+            Err(RaftLogError::Io { .. }) => {}
+            done => return done,
+        }
+    }
+    read()
 }
 
 impl GroupLog {
@@ -176,7 +203,30 @@ impl GroupLog {
         self.terms.iter().rev().find(|run| run.first <= index).map(|run| run.term)
     }
 
-    /// Begins after the entry `index`, which does not verify.
+    /// Call this before you take the damaged entries after `covered` for lost.
+    ///
+    /// # Errors
+    /// The disk has refused one of them, and may read it later.
+    pub fn check_readable_after(&self, covered: RaftIndex) -> Result<(), RaftLogError> {
+        let Some(RefusedEntry { path, said, .. }) =
+            self.refused.as_ref().filter(|entry| entry.index > covered)
+        else {
+            return Ok(());
+        };
+        let source = std::io::Error::other(said.clone());
+        Err(RaftLogError::Io { path: path.clone(), action: "read an entry", source })
+    }
+
+    /// Notes why the entry `index` is damaged, if the disk has only refused it.
+    fn note_refusal(&mut self, index: RaftIndex, error: &RaftLogError) {
+        if let RaftLogError::Io { path, source, .. } = error
+            && self.refused.as_ref().is_none_or(|known| known.index < index)
+        {
+            self.refused = Some(RefusedEntry { index, path: path.clone(), said: source.to_string() });
+        }
+    }
+
+    /// Begins after the entry `index`, which does not verify or cannot be read.
     fn begin_after(&mut self, index: RaftIndex, error: &RaftLogError) {
         let first = RaftIndex(index.get().saturating_add(1));
         let run = self.term(first).map(|term| TermRun { first, term });
@@ -185,6 +235,7 @@ impl GroupLog {
         self.references.retain(|reference| *reference > index);
         self.span = self.span.filter(|span| index < span.last).map(|span| Span { first, ..span });
         self.damaged = Some((index, error.to_string()));
+        self.note_refusal(index, error);
     }
 
     /// Whether the replica ever had data: the log has entries, or knows that entries are committed.
@@ -404,4 +455,12 @@ fn check_range(group: GroupId, span: Span, low: RaftIndex, high: RaftIndex) -> R
         return Err(RaftLogError::Missing { group, asked: RaftIndex(high.get().saturating_sub(1)), end });
     }
     Ok(())
+}
+
+impl RaftLogError {
+    /// Whether this error of a read means that the entry needs a repair: it does not verify, or the disk refuses it.
+    #[must_use]
+    pub const fn needs_repair(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Io { .. })
+    }
 }

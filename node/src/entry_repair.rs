@@ -10,6 +10,9 @@
 //!
 //! If step 2 cannot succeed, the replica durably [gives up](DamagedLog::given_up), and the cluster replaces it.
 //!
+//! An entry that the disk refuses to read is repaired in the same way. But it may be intact. So without a repair, the replica
+//! stays halted and reads it again, and it gives up only if its group has a majority without it.
+//!
 //! **Why it is safe.** A damaged entry at index `i` has a term from `lowest` to `highest`. A reference still has its
 //! term. Otherwise the bounds are the nearest known terms before and after it, or that of the hard state at the end of
 //! the log. Let `x` be the entry that another replica has at `i`.
@@ -63,6 +66,8 @@ pub(crate) struct DamagedLog {
     last: RaftIndex,
     /// The damaged entries, in order.
     gaps: Vec<Gap>,
+    /// Whether the disk has only refused one of them.
+    has_refusals: bool,
 }
 
 /// A damaged entry.
@@ -112,7 +117,7 @@ impl DamagedLog {
     /// lost more than that, or if one write cannot hold the repair.
     ///
     /// # Errors
-    /// The disk refuses a read.
+    /// The disk refuses an entry, and no repair is possible.
     pub(crate) fn read(raft_log: &dyn RaftLog, start: &ReplicaStart) -> Result<Option<Self>, RaftLogError> {
         let Some((damaged, _)) = shared_damage(start).filter(|_| !start.log.has_given_up()) else {
             return Ok(None);
@@ -131,8 +136,16 @@ impl DamagedLog {
     ) -> Result<Option<Self>, RaftLogError> {
         let (group, applied) = (start.group, start.checkpoint.applied);
         let (mut gaps, mut first, mut bytes, mut term) = (Vec::<Gap>::new(), None, 0_u64, applied.term);
+        let mut refusal = None;
+        let mut readable = |read: Result<Vec<Entry>, RaftLogError>| match intact(read) {
+            Err(error @ RaftLogError::Io { .. }) => {
+                refusal = Some(error);
+                Ok(None)
+            }
+            found => found,
+        };
         for index in (next(applied.index).get()..=last.get()).map(RaftIndex) {
-            let stored = intact(raft_log.stored_entries(group, index, next(index), 0))?;
+            let stored = readable(raft_log.stored_entries(group, index, next(index), 0))?;
             let reference = stored.as_ref().filter(|entry| is_reference(entry)).map(SentEntry::of);
             let (before, after) = (term, stored.as_ref().map(|entry| Term(entry.term)));
             if let Some(known) = after {
@@ -142,7 +155,7 @@ impl DamagedLog {
                 }
             }
             let whole = match reference {
-                Some(_) => intact(raft_log.entries(group, index, next(index), 0))?,
+                Some(_) => readable(raft_log.entries(group, index, next(index), 0))?,
                 None => stored,
             };
             if reference.is_some() || whole.is_none() {
@@ -157,8 +170,17 @@ impl DamagedLog {
         let is_end_damaged = gaps.last().is_some_and(|gap| gap.after.is_none());
         let term = if is_end_damaged { Term(start.log.hard_state.term) } else { term };
         let is_repairable = bytes <= STORED_BYTES_MAX && may_run(start, EntryId { index: last, term });
-        let first = first.filter(|_| is_repairable && !gaps.is_empty());
-        Ok(first.map(|first| Self { start: start.clone(), first, last, gaps }))
+        match first.filter(|_| is_repairable && !gaps.is_empty()) {
+            Some(first) => {
+                Ok(Some(Self { start: start.clone(), first, last, gaps, has_refusals: refusal.is_some() }))
+            }
+            None => refusal.map_or(Ok(None), Err),
+        }
+    }
+
+    /// Whether the disk may still return one of the damaged entries.
+    pub(crate) const fn has_refusals(&self) -> bool {
+        self.has_refusals
     }
 
     /// The group and the replica.
@@ -251,24 +273,33 @@ impl DamagedLog {
 /// lost, and other replicas may still need its frames.
 ///
 /// # Errors
-/// The disk refuses a read.
+/// The disk refuses an entry after the checkpoint, and no repair is possible. The logs must stay closed then, too.
 pub(crate) fn closed_status(
     raft_log: &dyn RaftLog,
     start: &ReplicaStart,
 ) -> Result<Option<GroupStatus>, RaftLogError> {
-    let Some((index, message)) = shared_damage(start).cloned() else { return Ok(None) };
     let group = start.group;
-    let indexes = (next(start.checkpoint.applied.index).get()..=index.get()).map(RaftIndex);
-    let stored =
-        indexes.map_while(|index| intact(raft_log.stored_entries(group, index, next(index), 0)).ok());
-    let reason = if DamagedLog::read(raft_log, start)?.is_some() {
-        Some(HaltReason::AwaitsRepair { group, index, message })
-    } else if stored.flatten().any(|entry| is_reference(&entry)) {
-        vouch(start).err()
-    } else {
-        None
+    let halted = |reason| GroupStatus::halted(group, start.replica, reason);
+    let damage = shared_damage(start).cloned();
+    if let Some((index, message)) = damage.clone()
+        && DamagedLog::read(raft_log, start)?.is_some()
+    {
+        return Ok(Some(halted(HaltReason::AwaitsRepair { group, index, message })));
+    }
+    let stays_closed = match start.log.check_readable_after(start.checkpoint.applied.index) {
+        Ok(()) => damage.is_some_and(|(last, _)| has_references(raft_log, start, last)),
+        Err(_) if start.log.has_given_up() => true,
+        Err(refused) => return Err(refused),
     };
-    Ok(reason.map(|reason| GroupStatus::halted(group, start.replica, reason)))
+    Ok(vouch(start).err().filter(|_| stays_closed).map(halted))
+}
+
+/// Whether the raft log refers to a frame after the checkpoint, up to the entry `last`.
+fn has_references(raft_log: &dyn RaftLog, start: &ReplicaStart, last: RaftIndex) -> bool {
+    let indexes = (next(start.checkpoint.applied.index).get()..=last.get()).map(RaftIndex);
+    let stored =
+        indexes.map_while(|index| intact(raft_log.stored_entries(start.group, index, next(index), 0)).ok());
+    stored.flatten().any(|entry| is_reference(&entry))
 }
 
 /// Whether the replica waits for copies of its damaged entries.

@@ -56,6 +56,7 @@ use std::sync::Arc;
 use tidelog_consensus::raft_log::{
     AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, Resolved, begin_after_damage,
 };
+use tidelog_consensus::snapshot::SnapshotError;
 use tidelog_consensus::votes::{Votes, VotesError};
 use tidelog_engine::directory::quarantine::QuarantineError;
 use tidelog_engine::directory::{OpenError, Options, quarantine};
@@ -143,6 +144,9 @@ pub enum RecoverError {
     /// command again.
     #[error(transparent)]
     Apply(#[from] ApplyError),
+    /// A file in staging cannot be removed.
+    #[error(transparent)]
+    Staging(#[from] SnapshotError),
     /// The meta group has no usable checkpoint.
     #[error(
         "E1140 {dir}: the meta group has no usable checkpoint, so this node cannot be recovered: keep the directory, and copy \

@@ -457,6 +457,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             terms: Vec::new(),
             references: Vec::new(),
             damaged: None,
+            refused: None,
             hard_state: self.value(group, HARD_STATE, decode_hard_state)?.unwrap_or_default(),
             install: self.value(group, INSTALL, decode_optional_mark)?.flatten(),
             replica: self.value(group, REPLICA, decode_replica)?,

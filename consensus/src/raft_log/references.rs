@@ -29,7 +29,7 @@ use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 use tidelog_wire::lengths::wide;
 
-use super::{GroupLog, GroupWrite, RaftLog, RaftLogError};
+use super::{GroupLog, GroupWrite, RaftLog, RaftLogError, read_patiently};
 
 /// The `context` of a reference: entry version 1, and a kind that no command has.
 const CONTEXT: [u8; 4] = [1, 0, 255, 0];
@@ -305,12 +305,11 @@ impl Resolved {
 }
 
 impl RaftLog for Resolved {
-    /// A batch that the disk refuses to read is no damage, and a checkpoint may cover it. So only its use fails.
     fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError> {
         let mut log = self.stored.load(group)?;
         let damaged = log.references.iter().rev().find_map(|index| {
-            match self.entries(group, *index, next(*index), 0) {
-                Err(error @ RaftLogError::Damaged { .. }) => Some((*index, error)),
+            match read_patiently(|| self.entries(group, *index, next(*index), 0)) {
+                Err(error) if error.needs_repair() => Some((*index, error)),
                 Ok(_) | Err(_) => None,
             }
         });

@@ -13,7 +13,7 @@
 //! each read of a group first opens the file `group-GROUP-REPLICA` beside the log. Normally there is
 //! none. If there is one, the data counts as damaged until the log belongs to another replica.
 //! The file `entries-GROUP-REPLICA` lists single damaged entries, each as a little-endian index of 8 bytes.
-//! A write that replaces an entry removes it from that list.
+//! With the bit [`SimLog::UNREADABLE`], the disk refuses the entry instead. A write that replaces an entry removes it from that list.
 //! The file `spare` stands for the space that raft-engine allocates in advance. Writes to a full disk use it up.
 //!
 //! Deterministic: the same calls on the same disk give the same bytes.
@@ -103,6 +103,9 @@ impl Held {
 }
 
 impl SimLog {
+    /// Marks an index in the list of damaged entries as unreadable.
+    pub const UNREADABLE: u64 = 1 << 63;
+
     /// Opens the log in `dir`, or creates it.
     ///
     /// On return, the whole content is durable.
@@ -181,14 +184,23 @@ impl SimLog {
     /// Ends the damage of the entries from `first` on. No entry has the index 0.
     fn heal(&self, group: GroupId, held: &Held, first: u64) -> io::Result<()> {
         let damaged = self.damaged_entries(group, held);
-        if damaged.iter().all(|index| *index < first) {
+        let stays = |mark: &u64| mark & !Self::UNREADABLE < first;
+        if damaged.iter().all(stays) {
             return Ok(());
         }
-        let left = damaged.into_iter().map(|index| if index < first { index } else { 0 });
+        let left = damaged.into_iter().map(|mark| if stays(&mark) { mark } else { 0 });
         let bytes: Vec<u8> = left.flat_map(u64::to_le_bytes).collect();
         let file = self.storage.open(&self.marks(group, held), OpenMode::ReadWrite)?;
         file.write_at(Position::ZERO, &[&bytes])?;
         file.sync()
+    }
+
+    /// Fails if `marks` lists the entry.
+    fn check_entry(&self, group: GroupId, index: u64, marks: &[u64]) -> Result<(), RaftLogError> {
+        if marks.contains(&(index | Self::UNREADABLE)) {
+            return Err(self.io("read an entry")(io::Error::other("the block is unreadable")));
+        }
+        if marks.contains(&index) { Err(self.damaged_entry(group, index)) } else { Ok(()) }
     }
 
     fn damaged_entry(&self, group: GroupId, index: u64) -> RaftLogError {
@@ -371,6 +383,7 @@ impl RaftLog for SimLog {
             terms: Vec::new(),
             references: Vec::new(),
             damaged: None,
+            refused: None,
             hard_state: held.hard_state.clone(),
             install: held.install,
             replica: held.replica,
@@ -379,8 +392,8 @@ impl RaftLog for SimLog {
             (log.span.map_or(0, |span| span.first.get()), self.damaged_entries(group, held));
         load_entries(&mut log, &self.path, group, |index| {
             let place = usize::try_from(index.get().saturating_sub(first)).unwrap_or(usize::MAX);
-            let entry = held.entries.get(place).filter(|entry| !damaged.contains(&entry.index));
-            entry.ok_or_else(|| self.damaged_entry(group, index.get()))
+            self.check_entry(group, index.get(), &damaged)?;
+            held.entries.get(place).ok_or_else(|| self.damaged_entry(group, index.get()))
         })?;
         Ok(log)
     }
@@ -413,9 +426,7 @@ impl RaftLog for SimLog {
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
-            if damaged.contains(&entry.index) {
-                return Err(self.damaged_entry(group, entry.index));
-            }
+            self.check_entry(group, entry.index, &damaged)?;
             entries.push(entry.clone());
         }
         Ok(entries)

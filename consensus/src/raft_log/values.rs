@@ -11,7 +11,7 @@ use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 use super::references::is_reference;
-use super::{GroupLog, InstallMark, RaftLogError, Span, TermRun};
+use super::{GroupLog, InstallMark, RaftLogError, Span, TermRun, read_patiently};
 
 /// Length of an encoded [`HardState`] and of an encoded [`InstallMark`].
 pub(super) const VALUE_BYTES: usize = 25;
@@ -138,6 +138,7 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
     read: impl Fn(RaftIndex) -> Result<E, RaftLogError>,
 ) -> Result<(), RaftLogError> {
     let Some(Span { first, last }) = log.span else { return Ok(()) };
+    let read = |index| read_patiently(|| read(index));
     let mut next = first.get();
     while next <= last.get() {
         let index = RaftIndex(next);
@@ -146,11 +147,12 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
                 let place = format!("group {group}, entry {index}");
                 RaftLogError::Damaged { path: path.to_path_buf(), place, expected, found }
             })?,
-            Err(error @ RaftLogError::Damaged { .. }) => {
+            Err(error) if error.needs_repair() => {
+                log.note_refusal(index, &error);
                 // From the end, because each read of a damaged entry reads its whole batch again.
                 let mut later = (next.saturating_add(1)..=last.get()).rev().map(RaftIndex);
                 let later = later.find_map(|index| match read(index) {
-                    Err(error @ RaftLogError::Damaged { .. }) => Some((index, error)),
+                    Err(error) if error.needs_repair() => Some((index, error)),
                     Ok(_) | Err(_) => None,
                 });
                 let (damaged, error) = later.unwrap_or((index, error));
@@ -158,6 +160,7 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
                 log.span = (damaged < last).then(|| Span { first: RaftIndex(next.saturating_add(1)), last });
                 (log.terms, log.references) = (Vec::new(), Vec::new());
                 log.damaged = Some((damaged, error.to_string()));
+                log.note_refusal(damaged, &error);
             }
             Err(error) => return Err(error),
         }

@@ -205,6 +205,10 @@ impl<F: FileSystem> WatchedFiles<F> {
             return write_again(&file, 0..len);
         }
         let batches = unproven(&file.read(Position::ZERO, narrow(len))?, number);
+        // The batches behind an unreadable block are unknown, and raft-engine may be able to read it.
+        if file.refused(0..len).is_some() {
+            return write_again(&file, 0..len);
+        }
         write_again(&file, wide(batches.start)..wide(batches.end))
     }
 

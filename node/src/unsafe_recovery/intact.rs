@@ -20,7 +20,7 @@ use raft::eraftpb::EntryType;
 use tidelog_consensus::core::{
     ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, members_after, vouch,
 };
-use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Span, protect_references};
+use tidelog_consensus::raft_log::{GroupLog, RaftLog, RaftLogError, Span, protect_references};
 use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Pin};
 use tidelog_state::machine::Machines;
@@ -86,6 +86,7 @@ pub(super) fn groups(
         let Some(replica) = raft_log.replica(group)? else { continue };
         let held = Held::load(engine, raft_log, votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { continue };
+        held.log.check_readable_after(covered(engine, group))?;
         let start = held.start_of(group, replica);
         if !start.is_blank() && vouch(&start).is_ok() {
             let (state, span) = (&start.log.hard_state, start.log.span);
@@ -174,7 +175,9 @@ pub(super) fn continues(
     newest: EntryId,
 ) -> Result<bool, RaftLogError> {
     let named = unless_damaged(raft_log.replica(group))?.flatten();
-    let Some(log) = unless_damaged(raft_log.load(group))?.filter(|_| named == Some(replica)) else {
+    let Some(log) =
+        unless_damaged(load_readable(raft_log, group, newest.index))?.filter(|_| named == Some(replica))
+    else {
         return Ok(false);
     };
     let members = Members::of_voters(vec![(replica, node)]);
@@ -194,6 +197,21 @@ pub(super) fn unless_damaged<T>(read: Result<T, RaftLogError>) -> Result<Option<
     }
 }
 
+/// The last entry in the newest checkpoint of a group.
+pub(super) fn covered(engine: &Engine, group: GroupId) -> RaftIndex {
+    engine.newest_checkpoint(group).unwrap_or_default().index
+}
+
+/// The raft log of a group. Fails if the disk refuses an entry after `covered`: a recovery would give it up, although it may be intact.
+pub(super) fn load_readable(
+    raft_log: &dyn RaftLog,
+    group: GroupId,
+    covered: RaftIndex,
+) -> Result<GroupLog, RaftLogError> {
+    let log = raft_log.load(group)?;
+    log.check_readable_after(covered).map(|()| log)
+}
+
 /// Keeps the batches that the raft log of `group` refers to, as a start does. The caller has the pin while it opens
 /// the group's logs.
 pub(super) fn protect(
@@ -201,7 +219,9 @@ pub(super) fn protect(
     raft_log: &dyn RaftLog,
     group: GroupId,
 ) -> Result<Option<Pin>, RecoverError> {
-    let Some(log) = unless_damaged(raft_log.load(group))? else { return Ok(None) };
+    let Some(log) = unless_damaged(load_readable(raft_log, group, covered(engine, group)))? else {
+        return Ok(None);
+    };
     let covered =
         engine.load_checkpoint(group)?.map_or(RaftIndex::ZERO, |loaded| loaded.newest.applied.index);
     Ok(protect_references(engine, raft_log, group, &log, covered)?)

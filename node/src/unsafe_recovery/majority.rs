@@ -327,6 +327,7 @@ impl Opened {
         let Some(raft_log) = self.raft_log() else { return Ok(Condition::Lost) };
         let held = Held::load(&self.engine, raft_log, self.votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { return Ok(Condition::Lost) };
+        held.log.check_readable_after(intact::covered(&self.engine, group))?;
         // Its next start may finish the installation of a snapshot.
         if held.log.install.is_some() {
             return Ok(Condition::Unknown);

@@ -38,7 +38,7 @@ use tidelog_state::splits::{first_entry, split_checkpoint};
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
-use super::intact::{Reach, unless_damaged};
+use super::intact::{Reach, covered, load_readable, unless_damaged};
 use super::remains::{later, salvage};
 use super::replay::DryRun;
 use super::{RecoverError, WHY};
@@ -61,7 +61,8 @@ pub(super) fn without_checkpoint(
     for group in raft_log.groups() {
         if let Some(Some(replica)) = unless_damaged(raft_log.replica(group))?
             && engine.oldest_checkpoint(group)?.is_none()
-            && unless_damaged(raft_log.load(group))?.is_none_or(|log| log.had_data() && log.install.is_none())
+            && unless_damaged(load_readable(raft_log, group, covered(engine, group)))?
+                .is_none_or(|log| log.had_data() && log.install.is_none())
         {
             found.push((group, replica));
         }
@@ -82,7 +83,10 @@ pub(super) fn synced_entry(
     group: GroupId,
 ) -> Result<Option<EntryId>, RecoverError> {
     let is_whole = |log: &GroupLog| log.damaged.is_none() && log.hard_state.term > 0;
-    let Some(log) = unless_damaged(raft_log.load(group))?.filter(is_whole) else { return Ok(None) };
+    let Some(log) = unless_damaged(load_readable(raft_log, group, covered(engine, group)))?.filter(is_whole)
+    else {
+        return Ok(None);
+    };
     let index = log.span.map_or(log.hard_state.commit, |span| span.first.get().saturating_sub(1));
     let term = log.terms.first().map_or(Term(log.hard_state.term), |run| run.term);
     let mut synced = EntryId { index: RaftIndex(index), term };
@@ -110,7 +114,11 @@ pub(super) fn skipped_to(
     replica: ReplicaId,
     newest: EntryId,
 ) -> Result<Option<EntryId>, RecoverError> {
-    let Some(span) = unless_damaged(raft_log.load(group))?.and_then(|log| log.span) else { return Ok(None) };
+    let Some(span) =
+        unless_damaged(load_readable(raft_log, group, covered(engine, group)))?.and_then(|log| log.span)
+    else {
+        return Ok(None);
+    };
     let Some(placement) = catalogue.group(group) else { return Ok(None) };
     let mut dry_run = DryRun::after(engine, checkpoint(engine, catalogue, group, placement, newest)?)?;
     let (mut last, mut needs_state, mut has_voter) = (newest, false, false);

@@ -30,7 +30,7 @@ use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
 use super::evidence::is_superseded;
-use super::intact::{self, IntactGroup, Reach, unless_damaged};
+use super::intact::{self, IntactGroup, Reach, load_readable, unless_damaged};
 use super::rebuild::channel_logs;
 
 /// The first entry of every group. A replica that has nothing else has this one.
@@ -138,7 +138,8 @@ fn readable(
 ) -> Result<(EntryId, RaftIndex), RaftLogError> {
     let Some(raft_log) = raft_log else { return Ok((applied, applied.index)) };
     // During the installation of a snapshot, the commit index belongs to other entries.
-    let log = unless_damaged(raft_log.load(group))?.filter(|log| log.install.is_none());
+    let log =
+        unless_damaged(load_readable(raft_log, group, applied.index))?.filter(|log| log.install.is_none());
     let (commit, mut last) = (log.map_or(0, |log| log.hard_state.commit), applied);
     for index in applied.index.get().saturating_add(1)..=commit {
         match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {

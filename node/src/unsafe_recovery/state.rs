@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 use tidelog_consensus::raft_log::{GroupWrite, RaftLog};
+use tidelog_consensus::snapshot::forget_obsolete;
 use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine, EntryId, Members};
 use tidelog_state::checkpoint::{continue_after_loss, keep_logs, relies_on_lost_state};
@@ -409,6 +410,7 @@ impl State {
         raft_log: &dyn RaftLog,
         newest: Option<Generation>,
     ) -> Result<(), RecoverError> {
+        forget_obsolete(engine)?;
         let replicas = self.settle(engine.identity().incarnation, newest)?;
         self.name_children(raft_log, &replicas)?;
         let (mut named, ends) = (Vec::new(), self.log_ends());

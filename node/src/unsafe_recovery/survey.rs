@@ -23,6 +23,7 @@ use tidelog_state::command;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, RaftIndex, Term, TimestampMs};
 
+use super::intact::load_readable;
 use super::rebuild::{only_voter, without_checkpoint};
 use super::{RecoverError, intact, open_raft_log_with};
 
@@ -150,7 +151,7 @@ fn add_uncovered(
 ) -> Result<(), Box<dyn Error>> {
     let checkpoint = engine.load_checkpoint(group)?.map(|loaded| loaded.newest);
     let covered = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.applied.index.get());
-    let log = raft_log.load(group)?;
+    let log = load_readable(raft_log, group, RaftIndex(covered))?;
     let last = log.span.map(|span| span.last).max(log.damaged.map(|(index, _)| index));
     let read = |index: RaftIndex| -> Result<_, Box<dyn Error>> {
         let stored = raft_log.stored_entries(group, index, RaftIndex(index.get().saturating_add(1)), 0)?;

@@ -19,6 +19,8 @@
 //! network (`sim`).
 
 mod check;
+#[cfg(test)]
+mod raft_contracts;
 mod raft_files;
 mod recorder;
 mod replay;

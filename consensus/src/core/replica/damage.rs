@@ -17,7 +17,7 @@ use super::raft_node::RaftNode;
 use crate::core::config::ReplicaStart;
 use crate::core::io::{Compaction, Effects, LogRead};
 use crate::core::store::backlog::ReadResult;
-use crate::raft_log::{GroupWrite, RaftLogError};
+use crate::raft_log::GroupWrite;
 
 /// Entries that the raft log must still drop.
 #[derive(Debug)]
@@ -56,13 +56,11 @@ impl Damage {
         }
     }
 
-    /// The same, if a read for a follower has failed because of damage, and began with an applied entry.
+    /// The same, if a read for a follower has failed because of damage or an unreadable block, and began with an applied entry.
     pub(super) fn check_read(&mut self, raft: &mut RaftNode, read: &LogRead, found: &ReadResult) {
         let Err(error) = found else { return };
         let log = &raft.state().raft_log;
-        if matches!(**error, RaftLogError::Damaged { .. })
-            && (log.first_index()..=log.applied).contains(&read.low.get())
-        {
+        if error.needs_repair() && (log.first_index()..=log.applied).contains(&read.low.get()) {
             tracing::warn!(group = %read.group, "a follower gets a snapshot instead of damaged entries: {error}");
             self.skip_applied(raft);
         }

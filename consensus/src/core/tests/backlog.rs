@@ -151,15 +151,15 @@ fn a_leader_halts_if_its_log_returns_wrong_entries() {
     }
 }
 
-/// Regression: the cluster replaced a healthy replica because its disk refused one read.
+/// Regression: the cluster replaced a healthy replica because its disk refused one read. Later the replica
+/// restarted again and again at a bad block, although it had applied these entries.
 #[test]
-fn a_refused_read_is_no_loss() {
+fn a_refused_read_is_no_loss_and_the_follower_gets_a_snapshot() {
     let (mut cluster, leader, read, _) = asked();
     let refused = RaftLogError::Io { path: "raft".into(), action: "read", source: ErrorKind::Other.into() };
     cluster.input(leader, Input::LogRead { read, found: Err(Arc::new(refused)) });
-    let reason = &cluster.halts[0].reason;
-    assert!(matches!(reason, HaltReason::Outside { remedy: Remedy::Restart, .. }), "{reason}");
-    assert!(!reason.lost_state());
+    assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+    assert_eq!(cluster.machines[leader].effects.exports.len(), 1);
 }
 
 /// The leader lost and regained leadership between request and result. The old result, even an

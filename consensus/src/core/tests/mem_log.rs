@@ -98,6 +98,7 @@ impl RaftLog for MemLog {
             span,
             terms,
             damaged: damaged.map(|index| (RaftIndex(index), String::new())),
+            refused: None,
             hard_state: group.hard_state.clone(),
             install: group.install,
             replica: group.replica,

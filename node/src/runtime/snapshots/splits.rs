@@ -9,7 +9,7 @@ use tidelog_consensus::snapshot::{SnapshotError, staged_checkpoint};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members, Pin};
 use tidelog_engine::seeded;
 use tidelog_state::splits::{Splits, split_checkpoint, splits_in};
-use tidelog_wire::ids::GroupId;
+use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::{Open, SnapshotManager};
 use crate::runtime::threads::apply_queue::ApplyInput;
@@ -29,6 +29,10 @@ impl SnapshotManager {
             return Ok(());
         }
         let log = raft_log.load(group).map_err(SnapshotError::Unread)?;
+        // The log has no terms before a refused entry, so it may have these splits.
+        let before_splits =
+            skipped.iter().map(|entry| entry.index.get().saturating_sub(1)).min().unwrap_or(0);
+        log.check_readable_after(RaftIndex(before_splits)).map_err(SnapshotError::Unread)?;
         let Some(entry) = skipped.into_iter().find(|entry| log.term(entry.index) == Some(entry.term)) else {
             return Ok(());
         };

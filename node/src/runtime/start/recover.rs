@@ -400,12 +400,12 @@ impl Disk<'_> {
     /// Restores the machine of a replica, and opens its logs.
     fn open(&self, machines: &mut Machines, start: ReplicaStart) -> Result<GroupStart, ReplicaError> {
         let group = start.group;
-        if let Some(status) = closed_status(self.raft_log, &start)? {
+        if let Some(status) = closed_status(self.raft_log, &start).transpose() {
             // The node needs its catalogue, and the meta group has no logs.
             if group == GroupId::META || seeded!(OpenLogsBeforeRepair) {
                 machines.reopen(group)?;
             }
-            return Ok(GroupStart::Damaged(Box::new(status)));
+            return Ok(GroupStart::Damaged(Box::new(status?)));
         }
         let covered = start.checkpoint.applied.index;
         let _pin = protect_references(self.engine, self.raft_log, group, &start.log, covered)?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
 use tidelog_consensus::core::{Input, LogRead};
-use tidelog_consensus::raft_log::RaftLog;
+use tidelog_consensus::raft_log::{RaftLog, read_patiently};
 
 use super::inbox::Inbox;
 use crate::runtime::executor::{Ending, NextStep, NodeThread, wait_for_input};
@@ -38,7 +38,7 @@ impl NodeThread for LogReader {
             Err(TryRecvError::Disconnected) => return NextStep::Never,
         };
         let LogRead { group, low, high, bytes_max, .. } = read;
-        let found = self.raft_log.entries(group, low, high, bytes_max);
+        let found = read_patiently(|| self.raft_log.entries(group, low, high, bytes_max));
         let found = found.map_err(Arc::new);
         self.raft.push_input(Input::LogRead { read, found });
         NextStep::Now

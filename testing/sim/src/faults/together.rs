@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use tidelog_consensus::core::{GroupStatus, HaltReason};
-use tidelog_consensus::raft_log::{GroupLog, RaftLog, is_reference};
+use tidelog_consensus::raft_log::{GroupLog, RaftLog, SimLog, is_reference};
 use tidelog_engine::log::BatchPlace;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_engine::storage::{OpenMode, Position};
@@ -45,6 +45,13 @@ impl SimNode {
             .ok()?;
         self.disk.drop_caches();
         Some(replica)
+    }
+
+    /// Lets the disk refuse to read an entry of the raft log, until a write replaces it.
+    #[must_use]
+    pub fn spoil_entry(&self, group: GroupId, index: RaftIndex) -> Option<()> {
+        let replica = self.raft_log()?.replica(group).ok()??;
+        self.mark_entry(group, replica, index.get() | SimLog::UNREADABLE)
     }
 
     /// Damages what the raft log itself has of an entry.

@@ -125,6 +125,46 @@ fn replicas_with_different_damaged_entries_repair_each_other() {
     }
 }
 
+impl Cluster {
+    /// Makes the append number `nth` of the tail unreadable on a node.
+    fn spoil_append(&self, number: usize, tail: &Tail, nth: u64) {
+        self.nodes[number].spoil_entry(tail.written.group, RaftIndex(tail.first + nth)).unwrap();
+    }
+}
+
+/// Regression: a replica with a bad block in its raft log restarted again and again, although the others had the entry.
+#[test]
+fn replicas_with_different_unreadable_entries_repair_each_other() {
+    cluster(Stored::Inline).play(async |cluster| {
+        let mut tail = cluster.begin_with_tail(&ALL).await;
+        cluster.kill_and_damage(&tail, [&[], &[], &[]]);
+        for (number, nth) in [(0, 2), (1, 5), (2, 3)] {
+            cluster.spoil_append(number, &tail, nth);
+        }
+        cluster.start_these(&[0, 1, 2]).await;
+        cluster.heals(&mut tail).await;
+        assert_eq!(ALL.map(|number| cluster.repaired_entries(number)), [1, 1, 1]);
+    });
+}
+
+/// Both other nodes answer that they cannot help. With a damaged entry, the replica would give up then.
+#[test]
+fn a_replica_that_cannot_read_the_only_intact_copy_gives_nothing_up() {
+    cluster(Stored::Inline).play(async |cluster| {
+        let mut tail = cluster.begin_with_tail(&ALL).await;
+        cluster.kill_and_damage(&tail, [&[4], &[4], &[]]);
+        cluster.spoil_append(2, &tail, 4);
+        cluster.start_these(&[0, 1, 2]).await;
+        let all_wait = |cluster: &Cluster| (0..NODES).all(|number| cluster.awaits_repair(number, &tail));
+        cluster.throughout(Duration::from_secs(30), "all replicas wait", all_wait).await;
+
+        let disk = &cluster.nodes[2].disk;
+        let marks = disk.files().into_iter().find(|path| path.to_string_lossy().contains("/entries-"));
+        disk.storage().remove(&marks.unwrap()).unwrap();
+        cluster.heals(&mut tail).await;
+    });
+}
+
 /// Opening a log cuts all frames behind a damaged one. Here that includes the only intact copy of a batch.
 #[test]
 fn a_frame_between_two_damaged_ones_stays_for_the_replicas_that_need_it() {
