@@ -30,7 +30,7 @@ use crate::progress;
 /// Time without an answer after which the command reports that it waits.
 const NOTICE_AFTER: Duration = Duration::from_millis(500);
 /// Longest wait for the name of the cluster. Its id stands in for it then.
-const NAME_WITHIN: Duration = Duration::from_millis(300);
+const NAME_WITHIN: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// The cluster that the command changes, and the request for its name.
@@ -51,7 +51,8 @@ pub(crate) async fn ask(client: &Client, nodes: Vec<NodeId>, logs: bool) -> Answ
 pub(crate) enum Timeouts {
     /// Long enough for an election or the start of a node.
     Work,
-    /// Short, because the command shows the current state, including nodes that do not answer.
+    /// Short, because the command shows the current state, including nodes that do not answer. It still allows
+    /// round trips of 400 ms: two to connect, and one for each request.
     Look,
     /// Long enough for nodes that read a few MiB from a slow disk.
     Read,
@@ -78,11 +79,7 @@ pub(crate) fn client_of(profile: Profile, timeouts: Timeouts) -> Result<Client> 
             idle: Duration::from_secs(10),
             ..usual
         },
-        Timeouts::Look => ClientOptions {
-            connect_timeout: Duration::from_millis(500),
-            request_timeout: Duration::from_secs(2),
-            ..usual
-        },
+        Timeouts::Look => ClientOptions { request_timeout: Duration::from_secs(3), ..usual },
     };
     Ok(Client::new(profile, options)?)
 }
