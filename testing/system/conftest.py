@@ -22,7 +22,7 @@ OPTIONS = {
     "--before": (path, "a folder with older programs: a measurement then also compares the two builds"),
     "--seed": (int, "chooses the faults, or the failing jobs"),
     "--seconds": (float, "how long a measurement, or each of its rounds, lasts"),
-    "--rounds": (int, "the pairs of a comparison; http-reading: the generated requests for each route"),
+    "--rounds": (int, "the pairs of a comparison; http-reading: requests for each route; file-systems: power cuts"),
     "--changes": (int, "kafka-leader-changes: how many"),
     "--librdkafka": (path, "kafka-suite: a source tree that is built already"),
     "--from": (str, "upgrade: the commit or tag to build and to begin with"),

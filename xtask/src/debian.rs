@@ -43,6 +43,15 @@ pub(crate) const LIBRDKAFKA_BUILD: &[Package] = &[
     package("rapidjson-dev", "test -e /usr/include/rapidjson"),
 ];
 
+/// What makes and mounts the file systems that we test.
+pub(crate) const FILE_SYSTEMS: &[Package] = &[
+    PYTHON,
+    IP,
+    package("e2fsprogs", "command -v mkfs.ext4"),
+    package("xfsprogs", "command -v mkfs.xfs"),
+    package("btrfs-progs", "command -v mkfs.btrfs"),
+];
+
 /// What makes, installs and runs our packages and the image.
 pub(crate) const PACKAGING: &[Package] = &[
     PYTHON,

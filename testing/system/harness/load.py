@@ -1,11 +1,11 @@
-"""Producers that write all the time, and the check that no acknowledged record is lost."""
+"""Producers and a worker that run all the time, and the check that no acknowledged record is lost."""
 
 import collections
 import subprocess
 import time
 import uuid
 
-from confluent_kafka import KafkaException
+from confluent_kafka import AcknowledgeType, KafkaException, ShareConsumer
 from confluent_kafka.admin import NewTopic
 
 from system.harness.kafka import only
@@ -24,10 +24,14 @@ TIMES = {
 
 
 class Load:
-    """A Kafka producer that writes numbered records to all partitions of `topic`, which it creates if need be."""
+    """A Kafka producer that writes numbered records to `topic`, which it creates if need be.
+
+    `partitions` is their number, or else those of an existing topic that get records.
+    """
 
     def __init__(self, sandbox, kafka, topic, partitions=6, pause=PAUSE_SECONDS):
-        self.kafka, self.topic, self.partitions, self.errors = kafka, topic, range(partitions), []
+        self.kafka, self.topic, self.errors = kafka, topic, []
+        self.partitions = range(partitions) if isinstance(partitions, int) else partitions
         until(f"the topic {topic}", self.create)
         # The value for each partition and offset.
         self.acknowledged = {}
@@ -49,9 +53,11 @@ class Load:
         for partition in self.partitions:
             if self.sent[partition] < self.progress[partition] + WAITING_MAX:
                 self.sent[partition] += 1
-                value = uuid.uuid4().hex.ljust(100, ".")
-                self.producer.produce(self.topic, value, partition=partition, on_delivery=self.note)
+                self.producer.produce(self.topic, self.next_value(), partition=partition, on_delivery=self.note)
         self.producer.poll(0)
+
+    def next_value(self):
+        return uuid.uuid4().hex.ljust(100, ".")
 
     def note(self, error, record):
         if error:
@@ -131,6 +137,45 @@ class Ledger:
         first, *others = ([int(record.value()) for record in records] for records in read)
         assert all(other == first for other in others), "a transaction is torn"
         assert [number for number in first if number not in self.unknown] == self.committed, "a transaction has changed"
+
+
+class Worker:
+    """Accepts each record. None may come again after its accept was confirmed."""
+
+    GROUP = "workers"
+
+    def __init__(self, cluster, topic):
+        cluster.run("group", "configure", self.GROUP, "--set=share.auto.offset.reset=earliest")
+        settings = {"group.id": self.GROUP, "share.acknowledgement.mode": "explicit"}
+        self.consumer, self.seen, self.confirmed = (
+            cluster.own(ShareConsumer(cluster.kafka.settings | settings)),
+            {},
+            set(),
+        )
+        self.consumer.subscribe([topic])
+        self.deliveries = 0
+        self.loop = cluster.loop(self.attempt, 0.1)
+
+    def attempt(self):
+        try:
+            self.work()
+        except KafkaException as error:
+            assert not error.args[0].fatal(), error
+            print(f"the worker retries: {error}")
+
+    def work(self):
+        records = {(one.partition(), one.offset()): one for one in self.consumer.poll(0.5)}
+        for place, record in records.items():
+            assert not record.error() and place not in self.confirmed, f"{place}: {record.error() or 'repeated'}"
+            self.seen[place] = record.value()
+            self.deliveries += 1
+            self.consumer.acknowledge(record, AcknowledgeType.ACCEPT)
+        if records:
+            done = {place.partition for place, error in self.consumer.commit_sync(30.0).items() if error is None}
+            self.confirmed.update(place for place in records if place[0] in done)
+
+    def wait_for(self, records):
+        until("the worker has all records", lambda: self.loop.check() or records.items() <= self.seen.copy().items())
 
 
 class NativeLoad:

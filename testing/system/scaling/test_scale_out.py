@@ -11,10 +11,9 @@ import os
 import re
 
 import pytest
-from confluent_kafka import AcknowledgeType, KafkaException, ShareConsumer
 
 from system.harness.kafka import send
-from system.harness.load import Ledger, Load
+from system.harness.load import Ledger, Load, Worker
 from system.harness.processes import MIB, poll, until
 
 pytestmark = pytest.mark.story
@@ -24,45 +23,6 @@ PARTITIONS = 72
 LEDGER_PARTITIONS = 9
 # Each partition begins with so many large records.
 OLD_RECORDS, OLD_BYTES = 16, 32 << 10
-
-
-class Worker:
-    """Accepts each record. None may come again after its accept was confirmed."""
-
-    GROUP = "workers"
-
-    def __init__(self, cluster):
-        cluster.run("group", "configure", self.GROUP, "--set=share.auto.offset.reset=earliest")
-        settings = {"group.id": self.GROUP, "share.acknowledgement.mode": "explicit"}
-        self.consumer, self.seen, self.confirmed = (
-            cluster.own(ShareConsumer(cluster.kafka.settings | settings)),
-            {},
-            set(),
-        )
-        self.consumer.subscribe([TOPIC])
-        self.deliveries = 0
-        self.loop = cluster.loop(self.attempt, 0.1)
-
-    def attempt(self):
-        try:
-            self.work()
-        except KafkaException as error:
-            assert not error.args[0].fatal(), error
-            print(f"the worker retries: {error}")
-
-    def work(self):
-        records = {(one.partition(), one.offset()): one for one in self.consumer.poll(0.5)}
-        for place, record in records.items():
-            assert not record.error() and place not in self.confirmed, f"{place}: {record.error() or 'repeated'}"
-            self.seen[place] = record.value()
-            self.deliveries += 1
-            self.consumer.acknowledge(record, AcknowledgeType.ACCEPT)
-        if records:
-            done = {place.partition for place, error in self.consumer.commit_sync(30.0).items() if error is None}
-            self.confirmed.update(place for place in records if place[0] in done)
-
-    def wait_for(self, records):
-        until("the worker has all records", lambda: self.loop.check() or records.items() <= self.seen.copy().items())
 
 
 class Story:
@@ -77,7 +37,7 @@ class Story:
         send(cluster.kafka.producer(), old, topic=TOPIC)
         self.old = {(one["partition"], number // PARTITIONS): one["value"] for number, one in enumerate(old)}
         self.load = Load(cluster, cluster.kafka, TOPIC, PARTITIONS, pause=1)
-        self.ledger, self.worker = Ledger(cluster, LEDGER_PARTITIONS, pause=0.3), Worker(cluster)
+        self.ledger, self.worker = Ledger(cluster, LEDGER_PARTITIONS, pause=0.3), Worker(cluster, TOPIC)
         self.generation = cluster.json("channel", "describe", TOPIC)["generation"]
         # By process, so that a restart or a removal forgets nothing.
         self.fetched = {}
