@@ -9,6 +9,8 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="node_silent", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="node_cut_off", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="broken_link", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="bad_link", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="disk_failing", level="healthy"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="no_majority", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="partitions_offline", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="partitions_lost", level="degraded"}', values: 0x3 1x3 0x3}
@@ -41,7 +43,7 @@ tests:
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 33}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 35}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -49,6 +51,8 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogNodeSilent", alertstate="firing", kind="node_silent", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogNodeCutOff", alertstate="firing", kind="node_cut_off", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogBrokenLink", alertstate="firing", kind="broken_link", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogBadLink", alertstate="firing", kind="bad_link", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogDiskFailing", alertstate="firing", kind="disk_failing", level="healthy", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogNoMajority", alertstate="firing", kind="no_majority", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogPartitionsOffline", alertstate="firing", kind="partitions_offline", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogPartitionsLost", alertstate="firing", kind="partitions_lost", level="degraded", severity="warning"}', value: 1}

@@ -42,6 +42,34 @@ groups:
           summary: Two nodes cannot reach each other
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#broken_link
+      - alert: TidelogBadLink
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="bad_link", level="degraded"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+          kind: bad_link
+        annotations:
+          summary: A link between nodes loses packets
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#bad_link
+      - alert: TidelogDiskFailing
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="disk_failing"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of a node keeps refusing reads
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#disk_failing
+      - alert: TidelogSmallSocketBuffers
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="small_socket_buffers"}) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The socket buffers of a node are small, and packets to it are lost
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#small_socket_buffers
       - alert: TidelogNoMajority
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="no_majority"}) > 0
         for: 30s

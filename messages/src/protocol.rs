@@ -80,8 +80,8 @@ pub use failure::{ErrorCode, ErrorReply, Retry};
 pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
 pub use health::{
     Affected, AffectedChannel, ArchiveReport, CertificateReport, DamagedLog, DiskReport, Drill, Finding,
-    FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitScope, LimitUse, LossBudget,
-    NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, StaleKeys, StalledTask, Transfer,
+    FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitScope, LimitUse, LinkReport,
+    LossBudget, NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, StaleKeys, StalledTask, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use keys::{

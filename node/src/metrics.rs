@@ -33,6 +33,8 @@ metrics! {
         buffered_bytes: Counter = "tidelog_buffered_bytes_total",
         /// Damaged raft entries that this node replaced by copies from other nodes.
         repaired_entries: Counter = "tidelog_raft_entries_repaired_total",
+        /// Repairs of records or raft entries that the disk of this node refused to read.
+        unreadable_repairs: Counter = "tidelog_unreadable_repairs_total",
         /// Uncommitted raft entries that this node discarded, because the first of them was damaged.
         discarded_entries: Counter = "tidelog_raft_entries_discarded_total",
         /// Bytes written to the disk, by `kind`: `raft_log`, its `rewrites`, appends to `segments`, and `checkpoints`.

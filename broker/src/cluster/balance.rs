@@ -166,13 +166,15 @@ const fn state(facts: Facts) -> BalanceState {
     }
 }
 
-/// The groups whose preferred leader is connected and has space, but does not lead.
+/// The groups whose preferred leader is connected, has space and has good enough links, but does not lead.
 fn hand_overs(handle: &NodeHandle) -> Vec<PlannedMove> {
     let (loads, alive) = (handle.loads(), handle.connected());
     let hand_overs =
         placement::preferred_leaders(&handle.catalogue()).into_iter().filter_map(|(group, to)| {
             let from = handle.leader(group).or_else(|| loads.leader(group))?;
-            (from != to && alive.contains(&to) && !handle.is_disk_full(to)).then(|| PlannedMove {
+            let is_able =
+                alive.contains(&to) && !handle.is_disk_full(to) && !handle.has_worse_links(to, from, group);
+            (from != to && is_able).then(|| PlannedMove {
                 group,
                 text: format!("group {group}: leader from node {from} to node {to}"),
                 is_leader_change: true,

@@ -6,7 +6,8 @@
 //! 4. The rules in [`findings`] turn that into findings. The worst one is the verdict.
 //!
 //! Steps 3 and 4 are pure functions. No step needs a majority. A group counts as served only if its leader says so
-//! now, so a missing report can only make the verdict worse. The child of a split has a few seconds to start.
+//! now, so a missing report can only make the verdict worse. But a late report proves no outage: the groups that this
+//! node may lead are unknown. The child of a split has a few seconds to start.
 //!
 //! The verdict is a hint for people. It changes nothing in the cluster, except that it records the losses that it
 //! finds. So these stay visible after their traces are gone.

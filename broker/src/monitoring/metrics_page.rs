@@ -33,6 +33,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_consensus::core::{GroupStatus, Role};
 use tidelog_consensus::metrics::{Registry, register};
 use tidelog_engine::directory::RecoveryCounts;
+use tidelog_messages::protocol::LinkReport;
 use tidelog_wire::ids::{NodeId, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -107,6 +108,7 @@ impl Monitoring<'_> {
             let queues = queues.as_deref().and_then(Option::as_ref);
             queues::publish(&mut page, names_max, &handle.catalogue(), queues);
             balance::publish(&mut page, handle);
+            links(&mut page, &handle.links());
             transactions::publish(&mut page, own, handle);
             raft(&mut page, self.context.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {
@@ -166,6 +168,16 @@ fn raft(page: &mut Registry, here: NodeId, groups: &[Arc<GroupStatus>]) {
     }
     let help = "Entries that the newest replica on `node` lacks, as reported by its leader.";
     register(page, "tidelog_replication_lag_entries", help, Samples::gauges(lags));
+}
+
+fn links(page: &mut Registry, links: &[LinkReport]) {
+    let each = |millionths: fn(&LinkReport) -> u64| {
+        Samples::millionths(links.iter().map(|link| (vec![label("node", link.node.get())], millionths(link))))
+    };
+    let help = "Lowest round trip to each `node` in about the last 20 s.";
+    register(page, "tidelog_peer_round_trip_seconds", help, each(|link| link.round_trip_us));
+    let help = "Share of the packets to each `node` that were lost in about the last 20 s, without the worst quarter of that time.";
+    register(page, "tidelog_peer_packet_loss_ratio", help, each(|link| link.loss_ppm));
 }
 
 /// What the engine kept, cut and quarantined at this start, and the damage that it found later.

@@ -91,7 +91,7 @@ impl Health {
     /// Whether something is not served now. A loss has a higher level, and would hide that.
     #[must_use]
     pub fn has_unavailable(&self) -> bool {
-        let is_unserved = |group: &GroupHealth| !group.state.is_served();
+        let is_unserved = |group: &GroupHealth| group.state.is_unavailable();
         self.groups.iter().any(is_unserved) || self.findings.iter().any(|one| one.level == Level::Unavailable)
     }
 
@@ -112,7 +112,7 @@ impl Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LossBudget {
-    /// Nodes that may stop while everything is still served. `None` if something is not served already.
+    /// Nodes that may stop while everything is still served. `None` if something is not known to be served.
     pub before_unavailable: Option<u32>,
     /// Disks that may be lost without the loss of an acknowledged record. `None` if it is unknown.
     pub before_loss: Option<u32>,
@@ -124,7 +124,7 @@ pub struct LossBudget {
 impl std::fmt::Display for LossBudget {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.before_unavailable {
-            None => out.write_str("something is unavailable already")?,
+            None => out.write_str("something is unavailable already, or may be")?,
             Some(0) => out.write_str("the next node that fails can make something unavailable")?,
             Some(1) => out.write_str("1 more node may fail before something is unavailable")?,
             Some(nodes) => write!(out, "{nodes} more nodes may fail before something is unavailable")?,
@@ -225,6 +225,12 @@ enum_table! {
         MasterKeyMissing => "master_key_missing",
         /// `tidelog keys enable` or `rotate` makes no progress.
         KeyChangeStuck => "key_change_stuck",
+        /// A link between two members loses many packets, or is much slower than the others.
+        BadLink => "bad_link",
+        /// The operating system limits the socket buffers of a node, and packets to it are lost.
+        SmallSocketBuffers => "small_socket_buffers",
+        /// A node has repaired unreadable data several times.
+        DiskFailing => "disk_failing",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.
@@ -390,6 +396,8 @@ enum_table! {
         Offline => "offline",
         /// No replica is left.
         Lost => "lost",
+        /// Its leader may be a node whose report is late.
+        Unknown => "unknown",
     }
 
     /// The name for people.
@@ -397,7 +405,13 @@ enum_table! {
 }
 
 impl GroupState {
-    /// Whether clients can write and read.
+    /// Whether clients are known to be unable to write and read.
+    #[must_use]
+    pub const fn is_unavailable(self) -> bool {
+        matches!(self, Self::Offline | Self::Lost)
+    }
+
+    /// Whether clients are known to be able to write and read.
     #[must_use]
     pub const fn is_served(self) -> bool {
         matches!(self, Self::Replicated | Self::UnderReplicated)
@@ -440,6 +454,47 @@ pub struct NodeReport {
     pub stalled: Vec<StalledTask>,
     /// Why it cannot refresh the keys of the OIDC provider. `None` if it can, or if it has no provider.
     pub stale_keys: Option<StaleKeys>,
+    /// Its links to the other members. One that is younger than 12 s is missing.
+    pub links: Vec<LinkReport>,
+    /// The buffer of its socket for these links in bytes, if the operating system has granted less than it asked for.
+    pub small_socket_buffer_bytes: Option<u64>,
+}
+
+/// One direction of a link between two members, over about the last 20 s.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct LinkReport {
+    /// The receiver.
+    pub node: NodeId,
+    /// The lowest estimate of the round trip, in microseconds.
+    pub round_trip_us: u64,
+    /// Lost packets per million, without the worst quarter of the time.
+    pub loss_ppm: u64,
+}
+
+impl LinkReport {
+    /// From this loss on, a link is lossy. A full link loses less.
+    pub const LOSSY_PPM: u64 = 20_000;
+    /// From this round trip on, a link is far.
+    pub const FAR_US: u64 = 100_000;
+
+    /// Whether the link loses so many packets that it carries little.
+    #[must_use]
+    pub const fn is_lossy(&self) -> bool {
+        self.loss_ppm >= Self::LOSSY_PPM
+    }
+
+    /// Whether the round trip is that between continents.
+    #[must_use]
+    pub const fn is_far(&self) -> bool {
+        self.round_trip_us >= Self::FAR_US
+    }
+
+    /// The loss for people: `2.5 %`.
+    #[must_use]
+    pub fn loss_text(&self) -> String {
+        format!("{}.{} %", self.loss_ppm / 10_000, self.loss_ppm / 1_000 % 10)
+    }
 }
 
 /// A replica, as its node sees it.
@@ -502,6 +557,8 @@ pub struct DiskReport {
     pub full_in_seconds: Option<u64>,
     /// Whether the node refuses records because of it.
     pub is_full: bool,
+    /// How often since its start the node has repaired data that the disk refused to read.
+    pub unreadable_repairs: u64,
 }
 
 /// A certificate of a node.

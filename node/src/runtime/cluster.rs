@@ -15,6 +15,7 @@
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
 //! | `peer_views` | which nodes serve clients and which lead, also beyond a dead link |
+//! | `link_quality` | loss and round trip of the links, and which replicas should not lead because of them |
 //! | `cluster_time`, `time_sync` | the time for stamping, delivering and removing |
 //! | `readiness` | whether other nodes may be stopped |
 //! | `peers` | passes messages between the raft thread and the transport |
@@ -28,6 +29,7 @@ pub(super) mod cluster_time;
 pub(super) mod confirmation;
 mod entry_repairs;
 mod founding_rounds;
+mod link_quality;
 mod load_meter;
 pub(super) mod lost_replicas;
 pub(super) mod member_state;

@@ -90,8 +90,10 @@ impl Verdict {
             Ok(health) if health.has_unavailable() => {
                 Err(CliError::NotServed { why: "something is unavailable" })
             }
-            Ok(_) => Ok(()),
-            Err(_) => Err(CliError::NotServed { why: "it is unknown whether everything is available" }),
+            Ok(health) if health.groups.iter().all(|group| group.state.is_served()) => Ok(()),
+            Ok(_) | Err(_) => {
+                Err(CliError::NotServed { why: "it is unknown whether everything is available" })
+            }
         }
     }
 }

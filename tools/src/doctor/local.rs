@@ -188,7 +188,7 @@ impl<'a> Plan<'a> {
         };
         let lacks_majority = |group: &GroupHealth| {
             let left = group.voters.iter().filter(|voter| !self.absent.contains_key(&voter.get())).count();
-            !group.state.is_served() && 2 * left <= group.voters.len()
+            group.state.is_unavailable() && 2 * left <= group.voters.len()
         };
         if health.group(GroupId::META).is_some_and(lacks_majority) {
             return self.recovery_of_majority();

@@ -203,6 +203,9 @@ impl Supervised {
                  --config {CONFIG} --join && {sudo} systemctl start tidelog`."
             ));
         }
+        if !meta.state.is_unavailable() {
+            return None;
+        }
         let left: Vec<_> = self.nodes.iter().filter(|(node, _)| !self.absent.contains_key(node)).collect();
         let &[(survivor, Supervisor::Systemd { sudo, .. })] = left.as_slice() else { return None };
         let lost: String = self.absent.keys().map(|node| format!(" --lost-node {node}")).collect();

@@ -2,7 +2,8 @@
 //!
 //! | file | findings about |
 //! |---|---|
-//! | `nodes` | members that do not answer, links, clocks, removals |
+//! | `nodes` | members that do not answer, broken links, clocks, removals |
+//! | `links` | links that lose packets or are slow; small socket buffers |
 //! | `directories` | members that run without their volume, or with a retired one |
 //! | `replicas` | groups without a leader or with too few copies |
 //! | `losses` | damaged ranges, and records that are gone |
@@ -28,6 +29,7 @@ mod balance;
 mod directories;
 mod draft;
 mod keys;
+mod links;
 mod losses;
 mod mirrors;
 mod nodes;
@@ -53,6 +55,7 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
     let (mut findings, new_losses) = losses::find(&survey);
     for rules in [
         nodes::find,
+        links::find,
         replicas::find,
         resources::find,
         tasks::find,
@@ -75,7 +78,7 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
         level: findings.first().map_or(Level::Healthy, |worst| worst.level),
         node: survey.node,
         time: survey.time,
-        current: is_confirmed && survey.is_served(GroupId::META),
+        current: is_confirmed && survey.may_have_majority(),
         loss_budget,
         findings,
         nodes: survey.nodes,

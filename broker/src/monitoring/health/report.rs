@@ -60,6 +60,11 @@ impl Monitoring<'_> {
             limits: self.limits_in_use(handle, &led),
             stalled: handle.watchdog().stalls().iter().map(stalled_task).collect(),
             stale_keys: self.access().tokens().and_then(|tokens| tokens.stale_keys()),
+            links: handle.links(),
+            small_socket_buffer_bytes: handle
+                .transport()
+                .and_then(|transport| transport.socket_buffer_bytes())
+                .filter(|bytes| *bytes < wide(tidelog_tls::BUFFER_BYTES)),
         }
     }
 
@@ -72,6 +77,7 @@ impl Monitoring<'_> {
             free_bytes: Some(free).filter(|free| *free > 0 || is_full),
             full_in_seconds: metrics.disk_full_in().map(|time| time.as_secs()),
             is_full,
+            unreadable_repairs: metrics.unreadable_repairs.get(),
         }
     }
 

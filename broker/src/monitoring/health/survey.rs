@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::protocol::{
     Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, OpenRecords,
-    Presence, ReplicaReport,
+    Presence, ReplicaReport, ReplicaRole,
 };
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_state::channels::{AUTO_COPIES, Channel};
@@ -108,6 +108,11 @@ impl<'a> Survey<'a> {
         self.group(group).is_some_and(|group| group.state.is_served())
     }
 
+    /// Whether the meta group is served, or only the report of its leader is late.
+    pub(super) fn may_have_majority(&self) -> bool {
+        self.group(GroupId::META).is_some_and(|meta| !meta.state.is_unavailable())
+    }
+
     /// Whether a group looks as during a change of its leader: a majority runs and has no leader, or the leader does not
     /// count a voter that runs.
     pub(super) fn may_change_leader(&self) -> bool {
@@ -136,8 +141,8 @@ impl<'a> Survey<'a> {
         let placement = self.catalogue.group(group);
         let leaders = self.replicas(group).filter(|(_, replica)| !replica.voters.is_empty());
         let Some((leader, replica)) = leaders.max_by_key(|(_, replica)| replica.term) else {
-            let state = if self.has_no_replica(group) { GroupState::Lost } else { GroupState::Offline };
             let voters = placement.map(last_voters).unwrap_or_default();
+            let state = self.state_without_leader(group, &voters);
             return GroupHealth { group, state, leader: None, voters, in_sync: Vec::new() };
         };
         // The leader learns late that a follower has stopped.
@@ -145,6 +150,27 @@ impl<'a> Survey<'a> {
         let in_sync: Vec<NodeId> = replica.in_sync.iter().copied().filter(runs).collect();
         let state = self.served_state(group, &replica.voters, &in_sync);
         GroupHealth { group, state, leader: Some(leader), voters: replica.voters.clone(), in_sync }
+    }
+
+    /// The state of a group of which no node reports that it serves it.
+    fn state_without_leader(&self, group: GroupId, voters: &[NodeId]) -> GroupState {
+        let silent = voters.iter().filter(|node| self.presence(**node) == Presence::Silent).count();
+        let follows = |(node, replica): &(NodeId, &ReplicaReport)| {
+            voters.contains(node) && replica.role == ReplicaRole::Follower && replica.halted.is_none()
+        };
+        let following = self.replicas(group).filter(follows).count();
+        let newest = self
+            .replicas(group)
+            .map(|(_, replica)| (replica.term, replica.role == ReplicaRole::Leader))
+            .max();
+        let has_leader_reported = newest.is_some_and(|(_, leads)| leads);
+        if self.has_no_replica(group) {
+            GroupState::Lost
+        } else if !has_leader_reported && silent > 0 && (silent + following) * 2 > voters.len() {
+            GroupState::Unknown
+        } else {
+            GroupState::Offline
+        }
     }
 
     /// The further voter that a move adds is not missing while it is being copied.

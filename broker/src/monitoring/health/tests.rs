@@ -1,8 +1,8 @@
 //! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
 
 use tidelog_messages::protocol::{
-    ArchiveReport, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill, FindingKind, LimitScope,
-    LimitUse, LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
+    ArchiveReport, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill, FindingKind, GroupState,
+    LimitScope, LimitUse, LinkReport, LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
 };
 use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::cluster::{BalanceChange, NodeRecord, Replication};
@@ -180,6 +180,57 @@ fn a_node_without_a_report_is_never_taken_for_healthy() {
         [(FindingKind::NodeSilent, Level::Degraded), (FindingKind::UnderReplicated, Level::Degraded)];
     assert_eq!(world.found(), expected);
     assert_eq!(world.judge().0.loss_budget, budget(Some(0), Some(1)));
+}
+
+/// Regression: the report of a leader waited behind appends on a full link. The verdict said that its partitions had no
+/// leader, although they acknowledged records.
+#[test]
+fn a_late_report_of_a_leader_makes_its_groups_unknown_and_not_offline() {
+    let mut world = World::new(None);
+    world.reports.remove(&NodeId(0));
+    let (health, _) = world.judge();
+    assert_eq!(world.found(), [(FindingKind::NodeSilent, Level::Degraded)]);
+    assert!(health.groups.iter().all(|group| group.state == GroupState::Unknown));
+    assert!(!health.has_unavailable() && health.current);
+    assert_eq!(health.loss_budget, budget(None, None));
+
+    for number in [1, 2] {
+        world.node(number).replicas[1].role = ReplicaRole::Candidate;
+    }
+    assert_eq!(world.found()[0], (FindingKind::PartitionsOffline, Level::Unavailable));
+}
+
+#[test]
+fn a_disk_that_needs_one_repair_after_the_other_is_named() {
+    let mut world = World::new(None);
+    world.node(1).disk.unreadable_repairs = 2;
+    assert_eq!(world.found(), []);
+    world.node(1).disk.unreadable_repairs = 3;
+    assert_eq!(world.found(), [(FindingKind::DiskFailing, Level::Healthy)]);
+    assert_eq!(world.judge().0.findings[0].nodes, [NodeId(1)]);
+}
+
+/// Regression: a node lost 5 % of its packets, and the doctor found nothing.
+#[test]
+fn the_node_that_has_all_lossy_links_is_named_and_so_are_its_small_buffers() {
+    let mut world = World::new(None);
+    for report in world.reports.values_mut() {
+        let link = |node: &NodeId| LinkReport { node: *node, round_trip_us: 2_000, loss_ppm: 0 };
+        report.links = report.connected.iter().map(link).collect();
+        report.small_socket_buffer_bytes = Some(212_992);
+    }
+    assert_eq!(world.found(), []);
+
+    for number in [0, 1] {
+        world.node(number).links[1].loss_ppm = 50_000;
+    }
+    assert_eq!(
+        world.found(),
+        [(FindingKind::BadLink, Level::Degraded), (FindingKind::SmallSocketBuffers, Level::Healthy)]
+    );
+    let (health, _) = world.judge();
+    assert!(health.findings.iter().all(|finding| finding.nodes == [NodeId(2)]));
+    assert!(health.findings[0].evidence[0].starts_with("from node 0 to node 2, 5.0 % of the packets"));
 }
 
 /// Regression: one node was gone, and another one lacked records. No write was acknowledged, but the leader heard from a

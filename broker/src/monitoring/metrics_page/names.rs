@@ -103,12 +103,17 @@ pub(super) fn channels(
 
     let partitions = |is_counted: fn(GroupState) -> bool| {
         let count = |channel: &Channel| {
-            channel.logs().map(|(_, group)| Some(u64::from(is_counted(health?.group(group)?.state)))).sum()
+            let states: Option<Vec<GroupState>> =
+                channel.logs().map(|(_, group)| Some(health?.group(group)?.state)).collect();
+            let states = states?;
+            let count = wide(states.iter().filter(|state| is_counted(**state)).count());
+            // "Unknown" is not "none".
+            (count > 0 || !states.contains(&GroupState::Unknown)).then_some(count)
         };
         channels.gauges(count, u64::saturating_add)
     };
     let help = "Partitions of the cluster that are not served, by `channel`.";
-    register(page, "tidelog_channel_offline_partitions", help, partitions(|state| !state.is_served()));
+    register(page, "tidelog_channel_offline_partitions", help, partitions(GroupState::is_unavailable));
     let help = "Partitions of the cluster that are served, but whose records some voter lacks, by `channel`.";
     let under_replicated = partitions(|state| state == GroupState::UnderReplicated);
     register(page, "tidelog_channel_under_replicated_partitions", help, under_replicated);

@@ -4,6 +4,7 @@
 //! library escapes the values of labels.
 
 use std::fmt;
+use std::time::Duration;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -18,19 +19,31 @@ pub(super) fn label(name: &'static str, value: impl fmt::Display) -> Label {
     (name, value.to_string())
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Counter,
+    Gauge,
+    Millionths,
+}
+
 #[derive(Debug)]
 pub(super) struct Samples {
-    kind: MetricType,
+    kind: Kind,
     values: Vec<Sample>,
 }
 
 impl Samples {
     pub(super) fn gauges(values: impl IntoIterator<Item = Sample>) -> Self {
-        Self { kind: MetricType::Gauge, values: values.into_iter().collect() }
+        Self { kind: Kind::Gauge, values: values.into_iter().collect() }
     }
 
     pub(super) fn counters(values: impl IntoIterator<Item = Sample>) -> Self {
-        Self { kind: MetricType::Counter, values: values.into_iter().collect() }
+        Self { kind: Kind::Counter, values: values.into_iter().collect() }
+    }
+
+    /// Gauges that show a millionth of each value, such as seconds for microseconds.
+    pub(super) fn millionths(values: impl IntoIterator<Item = Sample>) -> Self {
+        Self { kind: Kind::Millionths, values: values.into_iter().collect() }
     }
 
     /// A gauge without labels, which has no sample while it is unknown.
@@ -44,13 +57,17 @@ impl EncodeMetric for Samples {
         self.values.iter().try_for_each(|(labels, value)| {
             let mut sample = encoder.encode_family(labels)?;
             match self.kind {
-                MetricType::Counter => sample.encode_counter::<NoLabelSet, _, u64>(value, None),
-                _ => sample.encode_gauge(value),
+                Kind::Counter => sample.encode_counter::<NoLabelSet, _, u64>(value, None),
+                Kind::Gauge => sample.encode_gauge(value),
+                Kind::Millionths => sample.encode_gauge(&Duration::from_micros(*value).as_secs_f64()),
             }
         })
     }
 
     fn metric_type(&self) -> MetricType {
-        self.kind
+        match self.kind {
+            Kind::Counter => MetricType::Counter,
+            Kind::Gauge | Kind::Millionths => MetricType::Gauge,
+        }
     }
 }

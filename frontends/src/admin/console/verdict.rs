@@ -113,7 +113,7 @@ fn budget(LossBudget { before_unavailable, before_loss, zones }: LossBudget) -> 
         dl.budget {
             div {
                 @if before_unavailable.is_some() { dt { (more(before_unavailable)) " before something is unavailable" } }
-                @else { dt { "to spare: something is unavailable already" } }
+                @else { dt { "to spare: something is unavailable already, or may be" } }
                 dd { (before_unavailable.unwrap_or(0)) }
             }
             div {

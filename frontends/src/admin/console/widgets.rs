@@ -49,7 +49,7 @@ impl Tone {
     pub(super) const fn of_group(state: GroupState) -> Self {
         match state {
             GroupState::Replicated => Self::Good,
-            GroupState::UnderReplicated => Self::Warn,
+            GroupState::UnderReplicated | GroupState::Unknown => Self::Warn,
             GroupState::Offline => Self::Bad,
             GroupState::Lost => Self::Lost,
         }

@@ -109,7 +109,13 @@ fn report() -> NodeReport {
         damaged: vec![DamagedLog { log: LOG, ranges }],
         unreadable: vec![DamagedLog { log: LOG, ranges: Vec::new() }],
         transfers: vec![Transfer { group, repaired: Some(LOG), source, bytes_done: 9, bytes: Some(900) }],
-        disk: DiskReport { used_bytes: 1, free_bytes: Some(2), full_in_seconds: Some(3), is_full: true },
+        disk: DiskReport {
+            used_bytes: 1,
+            free_bytes: Some(2),
+            full_in_seconds: Some(3),
+            is_full: true,
+            unreadable_repairs: 4,
+        },
         certificates: vec![CertificateReport { purpose: CertificatePurpose::Admin, expires: TIME }],
         archive: Some(ArchiveReport {
             url: "s3://bucket".to_owned(),
@@ -127,6 +133,8 @@ fn report() -> NodeReport {
         }],
         stalled: vec![StalledTask { task: "raft".to_owned(), error: "E1270".to_owned() }],
         stale_keys: Some(StaleKeys { cause: "no answer".to_owned(), has_keys: true }),
+        links: vec![LinkReport { node: NodeId(1), round_trip_us: 2_000, loss_ppm: 50_000 }],
+        small_socket_buffer_bytes: Some(212_992),
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! A replica gives up, so that the cluster replaces it, if one of these has held for [`PATIENCE`]:
 //! - The leader of its group confirms a majority without it. That also covers a disk that is too full for the repair.
-//! - All other members answer, and cannot help.
+//! - All other members answer, and cannot help. That does not count if the disk only refuses an entry.
 //!
 //! Otherwise it waits without a time limit: a node that is down may have the only intact copy.
 //!
@@ -119,7 +119,8 @@ impl Attempts {
                 }
             }
         }
-        if fetched != Fetched::NobodyHelps && !self.node.may_replace(group, replica).await {
+        let is_lost = fetched == Fetched::NobodyHelps && !damaged.has_refusals();
+        if !is_lost && !self.node.may_replace(group, replica).await {
             return Ok(());
         }
         let now = self.node.clock().now();
@@ -152,6 +153,7 @@ impl Attempts {
         if replicas.rewrite(Arc::clone(damaged), DamagedLog::repaired).await? {
             let ((group, _), (copied, discarded)) = (damaged.replica(), damaged.counts());
             self.node.shared.metrics.repaired_entries.inc_by(copied);
+            self.node.shared.metrics.unreadable_repairs.inc_by(u64::from(damaged.has_refusals()));
             self.node.shared.metrics.discarded_entries.inc_by(discarded);
             self.report(&format!(
                 "repaired the raft log of raft group {group}: damaged entries copied from other nodes: \

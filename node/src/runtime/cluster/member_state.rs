@@ -13,6 +13,7 @@ use tidelog_consensus::transport::Later;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, Term};
 
+use super::link_quality::{Grade, LinkMeter};
 use super::load_meter::LoadMeter;
 use crate::mutex::locked;
 use crate::placement::{Loads, ReplicaReadiness};
@@ -51,9 +52,13 @@ impl Confirmed {
 pub(super) struct View {
     pub(super) serving: BTreeSet<NodeId>,
     pub(super) leaders: BTreeMap<GroupId, NodeId>,
+    /// Its links that are not good.
+    pub(super) poor_links: BTreeMap<NodeId, Grade>,
+    /// The groups with records that it cannot read.
+    pub(super) unreadable: BTreeSet<GroupId>,
 }
 
-encode_struct!(View { serving: set LISTED_MAX, leaders: map LISTED_MAX });
+encode_struct!(View { serving: set LISTED_MAX, leaders: map LISTED_MAX, poor_links: map LISTED_MAX, unreadable: set LISTED_MAX });
 
 /// The groups that a peer leads.
 #[derive(Debug)]
@@ -75,6 +80,11 @@ pub(super) struct LastViews {
     pub(super) leaders: BTreeMap<GroupId, (Term, NodeId)>,
     /// Which start of each node is absent, and since when.
     pub(super) absent: BTreeMap<NodeId, (BootEpoch, Duration)>,
+    /// The groups with records that this node cannot read.
+    pub(super) unreadable: BTreeSet<GroupId>,
+    pub(super) meter: LinkMeter,
+    /// The links that are not good: for this node and for each peer, by their last view.
+    pub(super) poor_links: BTreeMap<NodeId, BTreeMap<NodeId, Grade>>,
 }
 
 impl PeerViews {
@@ -85,6 +95,23 @@ impl PeerViews {
     /// Whether `node` has told that it serves. `None` if it did not answer the last question.
     pub(super) fn serves(&self, node: NodeId) -> Option<bool> {
         self.known().views.get(&node).map(|view| view.serving.contains(&node))
+    }
+
+    /// Whether `node` has told that it knows no unreadable record of the group. `None` if it did not answer the last question.
+    pub(super) fn is_intact(&self, node: NodeId, group: GroupId) -> Option<bool> {
+        self.known().views.get(&node).map(|view| !view.unreadable.contains(&group))
+    }
+
+    /// The grade of the voter on `node`. A link has the worse grade of its two directions.
+    pub(super) fn grade(&self, node: NodeId, voters: &[NodeId]) -> Grade {
+        let known = self.known();
+        let direction = |from, to| known.poor_links.get(&from).and_then(|links| links.get(&to)).copied();
+        let link = |other| {
+            // A node whose links are all good does not list its dead ones.
+            let dead = known.absent.contains_key(&other).then_some(Grade::Bad);
+            direction(node, other).max(direction(other, node)).max(dead).unwrap_or(Grade::Good)
+        };
+        Grade::of_voter(node, voters, link)
     }
 
     /// A peer that knows the leader of `group`, and that leader.

@@ -8,8 +8,9 @@
 //!    requests a replacement for those that have lost state (`super::lost_replicas`), and repairs
 //!    damaged segments (`crate::runtime::replicas::repair`) and entries (`super::entry_repairs`).
 //! 4. For each group that this node leads, it takes the next step. If its disk is full
-//!    (`crate::runtime::full_disks`) or leaders are kept off it, it transfers the leadership. Otherwise it changes members or
-//!    sends a report. At last it transfers the leadership to the preferred leader, once that node has
+//!    (`crate::runtime::full_disks`), leaders are kept off it, its links are bad (`super::link_quality`), or it cannot read
+//!    some records, it transfers
+//!    the leadership. Otherwise it changes members or sends a report. At last it transfers the leadership to the preferred leader, once that node has
 //!    served and kept up for a while.
 //! 5. If this node leads the meta group, it proposes the next changes of the intent.
 //!
@@ -170,6 +171,7 @@ impl Membership {
             &statuses,
             &self.replicas,
         );
+        self.node.shared.peer_views.known().unreadable.clone_from(&self.state.repairs.unreadable);
         self.lead(&catalogue, &statuses);
         // The steps for these groups become due by time alone.
         let halted = statuses.iter().any(|status| status.halted.is_some());
@@ -368,6 +370,7 @@ impl Membership {
         };
         self.state.kept_up.retain(|group, _| leads(group));
         let (mut handed, mut preferred) = (0, None);
+        let knows_poor_links = self.node.knows_poor_links();
         for status in statuses.iter().filter(|status| status.role == Role::Leader && status.serves) {
             let group = status.group;
             if let Some(to) = self.node.shared.full_disks.transfer_target(status) {
@@ -386,6 +389,20 @@ impl Membership {
                     }
                     continue;
                 }
+            }
+            if let Some(to) = knows_poor_links.then(|| self.better_linked(catalogue, status)).flatten() {
+                if self.take_step(status, &Step::HandOver(to)) {
+                    tracing::warn!(%group, %to, "the links of this node are bad: transferring leadership");
+                    self.node.push_input(Input::TransferLeader { group, to: Some(to) });
+                }
+                continue;
+            }
+            if let Some(to) = self.intact_successor(catalogue, status) {
+                if self.take_step(status, &Step::HandOver(to)) {
+                    tracing::warn!(%group, %to, "this node cannot read some records: transferring leadership");
+                    self.node.push_input(Input::TransferLeader { group, to: Some(to) });
+                }
+                continue;
             }
             if self.state.settled.get(&group).is_some_and(|then| Arc::ptr_eq(then, status)) {
                 continue;
@@ -422,7 +439,11 @@ impl Membership {
         let preferred = preferred.filter(|node| *node != here);
         let shared = &self.node.shared;
         let serves = |node| !shared.full_disks.is_full(node) && shared.peer_views.serves(node) != Some(false);
-        let keeps_up = preferred.filter(|node| serves(*node)).filter(|node| {
+        let is_intact = |node| shared.peer_views.is_intact(node, group) != Some(false);
+        let is_able = |node: &NodeId| {
+            serves(*node) && is_intact(*node) && !self.node.has_worse_links(*node, here, group)
+        };
+        let keeps_up = preferred.filter(is_able).filter(|node| {
             let mut peers = status.peers.iter();
             peers.any(|peer| peer.node == *node && peer.active && peer.caught_up && !peer.learner)
         });
@@ -476,16 +497,40 @@ impl Membership {
         status: &GroupStatus,
         preferred: Option<NodeId>,
     ) -> Option<NodeId> {
-        let placement = catalogue.group(status.group)?;
+        self.successors(catalogue, status).max_by_key(|node| Some(*node) == preferred)
+    }
+
+    /// The node that should lead the group because the links of this one are bad.
+    fn better_linked(&self, catalogue: &Catalogue, status: &GroupStatus) -> Option<NodeId> {
+        let is_intact = |node| self.node.shared.peer_views.is_intact(node, status.group) != Some(false);
+        self.successors(catalogue, status)
+            .find(|node| is_intact(*node) && self.node.has_much_better_links(*node, status.group))
+    }
+
+    /// The node that should lead the group because this one cannot read some of its records.
+    fn intact_successor(&self, catalogue: &Catalogue, status: &GroupStatus) -> Option<NodeId> {
+        let (group, here) = (status.group, self.node.identity().node);
+        self.state.repairs.unreadable.get(&group)?;
+        let is_intact = |node| self.node.shared.peer_views.is_intact(node, group) == Some(true);
+        self.successors(catalogue, status)
+            .find(|node| is_intact(*node) && !self.node.has_worse_links(*node, here, group))
+    }
+
+    /// The nodes that can lead the group at once, and would keep it.
+    fn successors<'a>(
+        &'a self,
+        catalogue: &'a Catalogue,
+        status: &'a GroupStatus,
+    ) -> impl Iterator<Item = NodeId> + 'a {
         let able = status.peers.iter().filter(|peer| {
             peer.active
                 && peer.caught_up
                 && !peer.learner
-                && placement.is_voter(peer.replica)
+                && catalogue.group(status.group).is_some_and(|placement| placement.is_voter(peer.replica))
                 && !catalogue.balance().without_leaders.contains(&peer.node)
                 && !self.node.would_hand_back(peer.node, status)
         });
-        able.map(|peer| peer.node).max_by_key(|node| Some(*node) == preferred)
+        able.map(|peer| peer.node)
     }
 }
 

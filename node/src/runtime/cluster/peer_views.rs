@@ -6,6 +6,7 @@
 //!    (`super::confirmation`).
 //! 2. The leaders of the groups for which the asking node knows none.
 //! 3. The groups that the peer leads, with their terms, unless the asking node has a replica of every group.
+//! 4. The links of the peer that are not good (`super::link_quality`), and the groups with records that it cannot read.
 //!
 //! A node is **absent** if neither this node nor a peer finds that it serves. It is **gone** if it
 //! was absent for [`GONE`], and this node has confirmed its catalogue after that. A node that is cut
@@ -20,9 +21,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_consensus::core::{Delay, GroupStatus, Input, Role};
+use tidelog_messages::protocol::LinkReport;
+use tidelog_state::cluster::Want;
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
 use super::confirmation::Confirmation;
+use super::link_quality::Grade;
 use super::member_state::{GONE, LISTED_MAX, LedGroups, View};
 use super::question::Question;
 use crate::runtime::handle::NodeHandle;
@@ -126,6 +130,57 @@ impl NodeHandle {
             || self.shared.full_disks.must_transfer(node, &status.members)
     }
 
+    /// Whether the links of `node` are a reason for `leader` to keep the group.
+    #[must_use]
+    pub fn has_worse_links(&self, node: NodeId, leader: NodeId, group: GroupId) -> bool {
+        self.grade(node, group) > self.grade(leader, group)
+    }
+
+    /// Whether this leader has bad links, and the voter on `node` has good ones.
+    pub(super) fn has_much_better_links(&self, node: NodeId, group: GroupId) -> bool {
+        let has_told = self.shared.peer_views.serves(node) == Some(true);
+        has_told
+            && self.grade(self.identity().node, group) == Grade::Bad
+            && self.grade(node, group) == Grade::Good
+    }
+
+    fn grade(&self, node: NodeId, group: GroupId) -> Grade {
+        let catalogue = self.catalogue();
+        let replicas = catalogue.group(group).into_iter().flat_map(|placement| placement.wanted());
+        let voters = replicas.filter(|(_, replica)| replica.want == Want::Voter);
+        let voters: Vec<NodeId> = voters.map(|(_, replica)| replica.node).collect();
+        self.shared.peer_views.grade(node, &voters)
+    }
+
+    /// Whether any link is known not to be good.
+    pub(super) fn knows_poor_links(&self) -> bool {
+        self.shared.peer_views.known().poor_links.values().any(|links| !links.is_empty())
+    }
+
+    /// Loss and round trip of the links to the other members. A link has no report in its first 12 s.
+    #[must_use]
+    pub fn links(&self) -> Vec<LinkReport> {
+        self.shared.peer_views.known().meter.reports()
+    }
+
+    /// Samples the links of this node, and notes what the peers have told about theirs. A peer behind a bad link often
+    /// misses a round, so its last answer counts while it is connected.
+    fn grade_links(&self) {
+        let counts = self.transport().map(|transport| transport.links()).unwrap_or_default();
+        let (catalogue, connected, here) = (self.catalogue(), self.connected_peers(), self.identity().node);
+        let known = &mut *self.shared.peer_views.known();
+        known.meter.add_round(&counts);
+        known.poor_links.retain(|node, _| connected.contains(node));
+        known.poor_links.extend(known.views.iter().map(|(peer, view)| (*peer, view.poor_links.clone())));
+        let mut own = known.meter.poor_links();
+        // Other rules handle dead links alone. But a lossy link may be the only one that is left.
+        if !own.is_empty() {
+            let others = catalogue.nodes().map(|record| record.node).filter(|node| *node != here);
+            own.extend(others.filter(|node| !connected.contains(node)).map(|node| (node, Grade::Bad)));
+        }
+        known.poor_links.insert(here, own);
+    }
+
     /// This node and the connected members, without those that are cut off.
     fn serving_neighbours(&self) -> BTreeSet<NodeId> {
         let mut serving = self.connected_peers();
@@ -141,7 +196,10 @@ impl NodeHandle {
         let serving: BTreeSet<NodeId> = self.serving_neighbours().into_iter().take(LISTED_MAX).collect();
         let leaders = groups.into_iter().filter_map(|group| Some((group, self.leader(group)?)));
         let leaders = leaders.filter(|(_, leader)| *leader != asking && serving.contains(leader)).collect();
-        View { serving, leaders }
+        let own = self.shared.peer_views.known().poor_links.get(&self.identity().node).cloned();
+        let poor_links = own.into_iter().flatten().take(LISTED_MAX).collect();
+        let unreadable = self.shared.peer_views.known().unreadable.iter().copied().take(LISTED_MAX).collect();
+        View { serving, leaders, poor_links, unreadable }
     }
 
     /// Tells the core how long each connected peer takes for an empty echo. Like a heartbeat, that waits behind no append.
@@ -177,6 +235,7 @@ impl NodeHandle {
             answered.unwrap_or_default();
             self.shared.peer_views.known().views = views;
             self.note_absences();
+            self.grade_links();
             self.shared.executor.sleep(INTERVAL).await;
         }
     }
@@ -204,7 +263,13 @@ mod tests {
     fn the_largest_view_fits_into_an_answer_and_damaged_ones_are_refused() {
         let numbers = || (0..).take(LISTED_MAX);
         let leaders = numbers().map(|number| (GroupId(number), NodeId(7))).collect();
-        let view = View { serving: numbers().map(NodeId).collect(), leaders };
+        let poor_links = numbers().map(|number| (NodeId(number), Grade::Bad)).collect();
+        let view = View {
+            serving: numbers().map(NodeId).collect(),
+            leaders,
+            poor_links,
+            unreadable: numbers().map(GroupId).collect(),
+        };
         let bytes = view.to_bytes();
         assert!(bytes.len() <= ANSWER_BYTES_MAX, "{}", bytes.len());
         assert_eq!(View::from_bytes(&bytes), Ok(view));

@@ -144,7 +144,7 @@ impl NodeHandle {
 }
 
 /// The groups with records that this node cannot read.
-pub(super) fn damaged_groups(readers: &LogReaders, catalogue: &Catalogue) -> BTreeSet<GroupId> {
+pub(in crate::runtime) fn damaged_groups(readers: &LogReaders, catalogue: &Catalogue) -> BTreeSet<GroupId> {
     let mut logs = readers.damaged_logs();
     // Damage below the log start costs no record.
     logs.retain(|log| readers.reader(*log).is_none_or(|reader| !reader.damage().is_empty()));

@@ -14,7 +14,7 @@
 //! Not here: fetching the segments (`crate::runtime::snapshots`), and installing them
 //! (`crate::runtime::replicas`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::Replicas;
 use super::error::ReplicaError;
 use super::scrubbing::{Damage, Scrubs};
+use crate::runtime::cluster::replacement::damaged_groups;
 use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::executor::{Executor, is_running};
 use crate::runtime::snapshots::SnapshotManager;
@@ -43,6 +44,8 @@ pub(in crate::runtime) struct Repairs {
     scrubs: Scrubs,
     again_at: Duration,
     last: GroupId,
+    /// The groups with records that this node could not read at the last check.
+    pub(in crate::runtime) unreadable: BTreeSet<GroupId>,
 }
 
 impl Repairs {
@@ -67,6 +70,8 @@ impl Repairs {
         }
         self.again_at = now.saturating_add(EVERY);
         let mut damaged = damaged_here(catalogue, readers);
+        self.unreadable =
+            if damaged.is_empty() { BTreeSet::new() } else { damaged_groups(readers, catalogue) };
         self.scrubs.begin(executor, now, damaged.values().flatten(), readers, replicas);
         if self.task.is_some() {
             return;
@@ -118,6 +123,9 @@ async fn repair(
 ) -> Result<(), ReplicaError> {
     let snapshots = Arc::clone(&replicas.lock().await.snapshots);
     read_refused_again(&snapshots, logs, readers).await?;
+    let has_refusals =
+        || logs.iter().filter_map(|log| readers.reader(*log)).any(|reader| !reader.refusals().is_empty());
+    let was_refused = has_refusals();
     let damage = || damage_of(logs, readers);
     let found = damage();
     if found.is_empty() {
@@ -136,6 +144,9 @@ async fn repair(
         Ok(Some(staged)) => replicas.repair(replica, staged).await,
         Ok(None) => {}
         Err(reason) => tracing::warn!(%group, "cannot fetch newer data for the repair: {reason}"),
+    }
+    if was_refused && !has_refusals() {
+        snapshots.metrics.unreadable_repairs.inc();
     }
     replicas.hold_checkpoints(group, false).await
 }

@@ -14,7 +14,7 @@ impl Cluster {
         self.done(GroupId::META, Command::Meta(limit), |outcome| *outcome == Outcome::Noted).await;
     }
 
-    async fn append_two_kib(&self, group: GroupId, log: LogId) {
+    pub(crate) async fn append_two_kib(&self, group: GroupId, log: LogId) {
         let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
         assert_eq!(batch.push(TimestampMs(1), None, Some(&[7; 2048]), &[]).unwrap(), Pushed::Taken);
         let batch = batch.build(None).unwrap().into_bytes();

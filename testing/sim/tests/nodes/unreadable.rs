@@ -63,6 +63,30 @@ fn a_bad_sector_is_repaired_after_a_client_has_met_it() {
         cluster.wait("the segment is as before", |_| content() == whole).await;
         cluster.wait("the log is open", |cluster| reads_first_record(cluster, REFUSING, log)).await;
         assert_eq!(cluster.read_values(REFUSING, log).await, Vec::from_iter(0..RECORDS));
+        let repairs = |cluster: &Cluster| cluster.node(REFUSING).metrics().unreadable_repairs.get();
+        cluster.wait("the repair is counted", |cluster| repairs(cluster) == 1).await;
+    });
+}
+
+/// Regression: consumers stopped at a bad sector of the leader for as long as its repair took.
+#[test]
+fn an_intact_replica_leads_until_the_repair_is_done() {
+    without_scrubs().with_ordered_messages().play(async |cluster| {
+        let (log, segment) = log_with_old_segment(cluster).await;
+        let group = cluster.node(0).catalogue().channel("orders").unwrap().groups[0];
+        cluster.settle(group).await;
+        let cannot_stage = Fault::next(Operation::Write, Failure::Io).on_path("staging/");
+        disk(cluster, REFUSING).inject(Fault { lasting: Lasting::Always, ..cannot_stage });
+        disk(cluster, REFUSING).spoil(&segment, 150..151).unwrap();
+        assert!(!reads_first_record(cluster, REFUSING, log));
+
+        let leader = |cluster: &Cluster| cluster.node(0).leader(group).map(NodeId::get);
+        let another_leads = |cluster: &Cluster| leader(cluster).is_some_and(|node| node != REFUSING);
+        cluster.wait("an intact replica leads", another_leads).await;
+        cluster.throughout(SOME_CHECKS, "the group does not return", another_leads).await;
+
+        disk(cluster, REFUSING).clear_faults();
+        cluster.wait("the repaired node leads again", |cluster| leader(cluster) == Some(REFUSING)).await;
     });
 }
 

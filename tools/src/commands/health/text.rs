@@ -107,7 +107,7 @@ mod tests {
             groups: Vec::new(),
         };
         let expected = r"health: unavailable
-loss budget: something is unavailable already; the next lost disk can lose records
+loss budget: something is unavailable already, or may be; the next lost disk can lose records
 as node 0 sees it without a majority: newer channels and nodes may be missing
 
 [unavailable] 2 partitions have no leader

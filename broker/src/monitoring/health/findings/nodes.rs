@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_messages::protocol::{Finding, FindingKind, GroupHealth, Level, NodeHealth, NodeState, Presence};
+use tidelog_messages::protocol::{
+    Finding, FindingKind, GroupHealth, GroupState, Level, NodeHealth, NodeState, Presence,
+};
 use tidelog_node::runtime::{CLOCK_TOLERANCE_MS, TimeDoubt};
 use tidelog_wire::ids::{GroupId, NodeId};
 
@@ -23,7 +25,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 }
 
 fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
-    let (node, has_majority) = (member.info.node, survey.is_served(GroupId::META));
+    let (node, has_majority) = (member.info.node, survey.may_have_majority());
     let seen_by = survey.reports.values().filter(|other| other.connected.contains(&node));
     let seen_by = named("node", seen_by.map(|other| other.node));
     let is_needed = |group: &GroupHealth| group.voters.contains(&node) && !group.state.is_served();
@@ -53,7 +55,10 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
         Presence::Silent => draft(
             FindingKind::NodeSilent,
             format!("node {node} is connected, but gives no report"),
-            format!("it is connected to {seen_by}; it starts, stops, or is overloaded"),
+            format!(
+                "it is connected to {seen_by}; it starts, stops, or is overloaded{}",
+                unknown_groups(survey, node)
+            ),
             person(format!("Check the load and the log of node {node}{place}. Restart it if it hangs.")),
         ),
         Presence::Down { since } => {
@@ -77,6 +82,17 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
     let votes = survey.groups.iter().filter(|group| group.voters.contains(&node));
     let logs = survey.logs_on(&votes.map(|group| group.group).collect());
     Some(Finding { affected: survey.affected(&logs), ..found })
+}
+
+/// The end of a sentence about the groups that a silent node may lead.
+fn unknown_groups(survey: &Survey<'_>, node: NodeId) -> String {
+    let is_unknown =
+        |group: &&GroupHealth| group.state == GroupState::Unknown && group.voters.contains(&node);
+    let groups: Vec<GroupId> = survey.groups.iter().filter(is_unknown).map(|group| group.group).collect();
+    if groups.is_empty() {
+        return String::new();
+    }
+    format!("; it may lead {}, whose state is therefore unknown", named("raft group", groups))
 }
 
 /// The first step for a missing node that may run with a revoked certificate. The note of a revocation begins with

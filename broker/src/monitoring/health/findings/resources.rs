@@ -18,6 +18,8 @@ use crate::monitoring::usage::queues::seconds_between;
 const FULL_IN_SECONDS_MIN: u64 = 3 * 86_400;
 /// A disk with less free space fills, however slowly it does so.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+/// A disk keeps failing after so many repairs of unreadable data.
+const UNREADABLE_REPAIRS_MAX: u64 = 3;
 /// A certificate must be valid for this time.
 const VALID_SECONDS_MIN: u64 = 14 * 86_400;
 /// Archiving may fail for this time. Single requests to a store fail all the time.
@@ -29,7 +31,9 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut limits: BTreeMap<&str, (NodeId, &LimitUse)> = BTreeMap::new();
     for report in survey.reports.values() {
         let certificates = report.certificates.iter().filter_map(|one| certificate(report, *one));
-        let own = [disk(survey, report), archive(report), drill(survey, report)].into_iter().flatten();
+        let own = [disk(survey, report), failing_disk(report), archive(report), drill(survey, report)]
+            .into_iter()
+            .flatten();
         found.extend(own.chain(certificates).map(|one| Finding { nodes: vec![report.node], ..one }));
         for limit in
             report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.used > 0)
@@ -45,7 +49,8 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 }
 
 fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
-    let (node, DiskReport { used_bytes, free_bytes, full_in_seconds, is_full }) = (report.node, report.disk);
+    let (node, DiskReport { used_bytes, free_bytes, full_in_seconds, is_full, .. }) =
+        (report.node, report.disk);
     let free = free_bytes?;
     let summary = match full_in_seconds.filter(|left| *left < FULL_IN_SECONDS_MIN) {
         _ if is_full => format!("the disk of node {node} is full"),
@@ -82,6 +87,23 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         affected: survey.affected(&refused),
         evidence,
         ..finding(FindingKind::DiskFilling, level, summary, risk, next)
+    })
+}
+
+/// It is a notice, because the repairs have restored every replica.
+fn failing_disk(report: &NodeReport) -> Option<Finding> {
+    let (node, repairs) = (report.node, report.disk.unreadable_repairs);
+    let summary = format!("the disk of node {node} keeps failing");
+    let risk =
+        "These repairs have lost no record. But the disk may have more bad blocks, or fail as a whole.";
+    let next = person(format!(
+        "Read the kernel's log of node {node}, and the SMART data of its disk. To replace the disk, see docs/operations/replace.md."
+    ));
+    (repairs >= UNREADABLE_REPAIRS_MAX).then(|| Finding {
+        evidence: vec![format!(
+            "since its start, the node has fetched unreadable data from other nodes {repairs} times"
+        )],
+        ..finding(FindingKind::DiskFailing, NOTICE, summary, risk, next)
     })
 }
 

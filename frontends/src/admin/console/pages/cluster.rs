@@ -2,9 +2,10 @@
 
 use maud::{Markup, html};
 use tidelog_messages::protocol::{
-    EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage, EventsRequest, Health, NodeHealth, NodeLoad,
-    NodeState, Presence,
+    EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage, EventsRequest, Health, LinkReport, NodeHealth,
+    NodeLoad, NodeState, Presence,
 };
+use tidelog_wire::ids::NodeId;
 
 use crate::admin::console::text;
 use crate::admin::console::visit::{Outcome, Page, Visit, link, within};
@@ -68,7 +69,37 @@ fn nodes(health: &Health) -> Markup {
         Text("Version"),
     ];
     let rows = html! { @for node in &health.nodes { (node_row(node, health)) } };
-    html! { (section("Nodes", "")) (widgets::table("Nodes", &columns, &rows, "This node knows no members yet.")) }
+    html! {
+        (section("Nodes", ""))
+        (widgets::table("Nodes", &columns, &rows, "This node knows no members yet."))
+        @if health.nodes.len() > 1 { (links(health)) }
+    }
+}
+
+/// One row for each sender, and one column for each receiver.
+fn links(health: &Health) -> Markup {
+    let cell = |from: &NodeHealth, to: NodeId| {
+        let mut links = from.report.iter().flat_map(|report| &report.links);
+        let link = links.find(|link| link.node == to);
+        let shown =
+            |link: &LinkReport| format!("{}, {}", text::microseconds(link.round_trip_us), link.loss_text());
+        html! {
+            @if link.is_some_and(LinkReport::is_lossy) { (Tone::Warn.state("lossy")) " " }
+            @if from.info.node != to { (known(link, shown)) }
+        }
+    };
+    let names: Vec<String> = health.nodes.iter().map(|to| format!("To node {}", to.info.node)).collect();
+    let mut columns = vec![Column::Text("From")];
+    columns.extend(names.iter().map(|name| Column::Number(name)));
+    let rows = html! {
+        @for from in &health.nodes {
+            tr data-key=(from.info.node) {
+                th scope="row" { (widgets::node(from.info.node)) }
+                @for to in &health.nodes { td.number { (cell(from, to.info.node)) } }
+            }
+        }
+    };
+    html! { (section("Links", "Round trip and lost packets")) (widgets::table("Links", &columns, &rows, "")) }
 }
 
 fn load(loads: &[NodeLoad]) -> Markup {
