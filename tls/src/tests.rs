@@ -1,5 +1,6 @@
 mod authorities;
 mod host;
+mod reordering;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

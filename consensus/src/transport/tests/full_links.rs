@@ -1,4 +1,4 @@
-//! Links that carry less than a node wants to send, and links that reorder.
+//! Links that carry less than a node wants to send.
 
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::MIB;
@@ -115,76 +115,4 @@ async fn a_message_counts_for_the_limit_until_the_peer_has_it() {
     let accepted = (0..APPENDS).filter(|_| send().is_ok()).count();
     assert!(accepted < APPENDS / 2, "{accepted} more appends were accepted");
     eventually_async("the link has made space", async || send().is_ok()).await;
-}
-
-/// Forwards the datagrams between `near` and `far`. Later ones overtake every 50th that goes to `far`.
-async fn reordering_link(
-    socket: tokio::net::UdpSocket,
-    near: SocketAddr,
-    far: SocketAddr,
-    overtaken: Arc<AtomicU16>,
-) {
-    let mut datagram = vec![0; 65_536];
-    let mut queue = Vec::new();
-    let mut turns = interval(ROUND_TRIP);
-    loop {
-        tokio::select! {
-            Ok((length, from)) = socket.recv_from(&mut datagram) => {
-                if from == far {
-                    drop(socket.send_to(&datagram[..length], near).await);
-                } else if length <= MTU {
-                    queue.push(datagram[..length].to_vec());
-                }
-            }
-            _ = turns.tick() => {
-                overtaken.fetch_add(reorder(&mut queue), Ordering::Relaxed);
-                send_one_by_one(&socket, std::mem::take(&mut queue), far).await;
-            }
-        }
-    }
-}
-
-/// Moves every 50th datagram behind later ones. Returns their number.
-fn reorder(datagrams: &mut [Vec<u8>]) -> u16 {
-    let mut moved = 0;
-    for run in datagrams.chunks_mut(50).filter_map(|chunk| chunk.get_mut(..=OVERTAKING)) {
-        run.rotate_left(1);
-        moved += 1;
-    }
-    moved
-}
-
-/// Lets the receiver see each datagram before the next one arrives.
-async fn send_one_by_one(socket: &tokio::net::UdpSocket, datagrams: Vec<Vec<u8>>, to: SocketAddr) {
-    for datagram in datagrams {
-        drop(socket.send_to(&datagram, to).await);
-        tokio::task::yield_now().await;
-    }
-}
-
-/// More than a receiver leaves unacknowledged.
-const OVERTAKING: usize = 30;
-const OVERTAKEN: u16 = 20;
-const MTU: usize = 1_500;
-const ROUND_TRIP: Duration = Duration::from_millis(20);
-
-/// Regression: with 1 % of the packets 0.5 ms late, replication fell to a tenth of its rate. quinn 0.11 takes a packet
-/// for lost once three later ones have arrived, and never revises that.
-#[tokio::test]
-async fn overtaken_packets_do_not_count_as_lost() {
-    let authority = Authority::create(CLUSTER).unwrap();
-    let [near, far, link, nowhere] = free_addresses();
-    let (socket, overtaken) = (tokio::net::UdpSocket::bind(link).await.unwrap(), Arc::<AtomicU16>::default());
-    tokio::spawn(reordering_link(socket, near, far, Arc::clone(&overtaken)));
-    let mut zero = start(&authority, hello(0, 1), &[near, link]);
-    let mut one = start(&authority, hello(1, 1), &[nowhere, far]);
-    zero.up().await;
-
-    while overtaken.load(Ordering::Relaxed) < OVERTAKEN {
-        zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::from(vec![7; 100_000]).into()).unwrap();
-        one.message().await;
-    }
-
-    let counts = zero.transport.links()[0];
-    assert!(counts.lost_packets < u64::from(OVERTAKEN / 2), "{counts:?}");
 }
