@@ -74,14 +74,14 @@ class NumberedLoad(Load):
 
 
 class Workload:
-    def __init__(self, cluster, large_pause=LARGE_PAUSE_SECONDS):
+    def __init__(self, cluster):
         self.cluster = cluster
         wait_for_health(cluster)
         cluster.create("orders", "--segment-bytes", "64KiB", partitions=PARTITIONS)
         cluster.create("images", "--segment-bytes", "2MiB")
         cluster.create("ledger", partitions=PARTITIONS)
         self.orders = NumberedLoad(cluster, "orders", range(PARTITIONS), 1_000, pause=0.05)
-        self.images = NumberedLoad(cluster, "images", [0], LARGE_BYTES, pause=large_pause)
+        self.images = NumberedLoad(cluster, "images", [0], LARGE_BYTES, pause=LARGE_PAUSE_SECONDS)
         self.ledger, self.worker = Ledger(cluster, PARTITIONS, pause=0.1), Worker(cluster, "orders")
         self.wait_for_progress()
 

@@ -33,7 +33,7 @@ SETTINGS = {"raft_tick_ms": 100, "kafka_allow_plaintext": "true", "listen_admin"
 
 
 class Site(Cluster):
-    def begin(self, **workload):
+    def begin(self):
         self.enter_context(namespace("net"))
         self.enter_context(namespace("mnt"))
         # Only the links shall limit the nodes, so their data is in memory.
@@ -45,7 +45,7 @@ class Site(Cluster):
         self.found([self.network.address(node + 1) for node in NODES])
         for node in NODES:
             self.start_node(node, "--bootstrap", **SETTINGS)
-        self.workload = Workload(self, **workload)
+        self.workload = Workload(self)
         self.settle()
 
     def partitions(self, channel):
@@ -61,9 +61,9 @@ class Site(Cluster):
 
 
 @pytest.fixture
-def site(request, new_sandbox, programs):
+def site(new_sandbox, programs):
     with new_sandbox(Site, programs) as site:
-        site.begin(**getattr(request, "param", {}))
+        site.begin()
         yield site
 
 
@@ -206,22 +206,11 @@ def test_leaders_leave_a_node_with_lossy_links(site):
     until("the end of the finding", lambda: not site.bad_links(), pause_max=2)
 
 
-def test_lossy_reordering_and_dead_links_lose_nothing(site):
-    """These links hardly carry the workload, so requests time out and are repeated."""
-    for node in NODES:
-        site.links.set(BETWEEN_NODES, **POOR)
-        time.sleep(10)
-        site.links.set(links_of(node), loss_percent=100)
-        until(f"the others miss node {node}", lambda: {"node_down", "no_majority"} & site.findings())
-        time.sleep(10)
-    site.links.set(BETWEEN_NODES)
-    site.workload.verify()
-    assert total(site, "lost") > 100 and total(site, "overtaken") > 100
-
-
-@pytest.mark.parametrize("site", [{"large_pause": 5}], ids=["light"], indirect=True)
 def test_two_nodes_go_on_over_poor_links(site):
-    """The node that has just returned must catch up, because the next one then loses its links."""
+    """The node that has just returned must catch up, because the next one then loses its links.
+
+    Regression: on links that hardly carry the workload, it got no snapshot for a minute.
+    """
     for node in NODES:
         site.links.set(BETWEEN_NODES, **POOR)
         site.workload.wait_for_progress(50)
