@@ -27,7 +27,7 @@
 //! | memory of a serving node | one manifest per group; 128 KiB per transfer, and quinn's windows |
 //! | concurrent transfers | `bulk_served_max` served by a node, `bulk_fetched_max` fetched from one |
 //! | rate | the serving node delays the pieces: see [`BulkObject::delay`](crate::transport::BulkObject::delay) |
-//! | disk of the fetching node | the missing bytes, and the incomplete segments; refused before the first byte if less than 64 MiB would remain free, even without the segments that the snapshot has made obsolete |
+//! | disk of the fetching node | the missing bytes, and the incomplete segments; refused before the first byte if they would exhaust the disk, even without the records that the snapshot has made obsolete |
 //! | disk of the exporting node | files pinned by an export: until no node has fetched new bytes for 60 s; on a full disk at most one hour |
 //! | time | 10 s without a byte, then the next node; five rounds over all nodes without progress, then new metadata from the leader |
 //! | leftovers of an abandoned fetch | its staged files, for ten minutes; no pin and no transfer slot |

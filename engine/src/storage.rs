@@ -202,6 +202,11 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()>;
     /// Sets the length; new bytes read as zero.
     fn truncate(&self, len: u64) -> io::Result<()>;
+    /// Gives the space of `range` back to the file system. It then reads as zeros, and the length stays. `range` has whole
+    /// pages of 4 KiB. A crash may keep any of the old bytes. `ErrorKind::Unsupported` if the file system has no holes.
+    fn punch_hole(&self, _range: Range<u64>) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
     /// Makes the written bytes and the length durable.
     fn sync(&self) -> io::Result<()>;
 

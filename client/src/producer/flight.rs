@@ -124,7 +124,7 @@ pub(super) struct Flight {
 
 impl Flight {
     /// Whether the batch may be in the log.
-    const fn is_open(&self) -> bool {
+    pub(super) const fn is_open(&self) -> bool {
         self.uncertain || self.attempt.is_some()
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tidelog_messages::protocol::{Answer, AnswerFrame, ErrorCode, ErrorReply, Request, Retry};
 use tidelog_wire::batch::{Codec, ProducerStamp};
-use tidelog_wire::ids::{LogId, ProducerId};
+use tidelog_wire::ids::{LogId, NodeId, ProducerId};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::records::BatchBuilder;
 use tokio::sync::mpsc;
@@ -55,6 +55,8 @@ pub(super) struct Task {
     unknown_since: Option<Instant>,
     /// Leader hints in a row, without an accepted batch.
     hints: u32,
+    /// The last temporary refusal of the oldest batch. It is the cause if that batch times out.
+    refusal: Option<(NodeId, ErrorReply)>,
 }
 
 enum Event {
@@ -85,6 +87,7 @@ impl Task {
             acknowledged: None,
             unknown_since: None,
             hints: 0,
+            refusal: None,
         }
     }
 
@@ -330,9 +333,18 @@ impl Task {
         }
         let waited = self.shared.options.delivery_timeout.as_millis();
         let waited_ms = u64::try_from(waited).unwrap_or(u64::MAX);
-        let (what, last) = ("Produce".to_owned(), self.shared.client.cluster.cause("no acknowledgement"));
+        let (what, last) = ("Produce".to_owned(), self.shared.client.cluster.cause(&self.last_error()));
         self.fail_all(&ClientError::Timeout { what, waited_ms, last });
         true
+    }
+
+    fn last_error(&self) -> String {
+        let Some((node, reply)) = &self.refusal else { return "no acknowledgement".to_owned() };
+        // The message says that nothing was done, which holds only for that attempt.
+        if self.flights.front().is_some_and(Flight::is_open) {
+            return format!("node {node}: {}", reply.code.reason());
+        }
+        format!("node {node}: {reply}")
     }
 
     async fn answered(&mut self, answer: Result<Result<AnswerFrame, LinkError>, RecvError>) {
@@ -384,6 +396,7 @@ impl Task {
         self.update_under_way();
         let count = u64::from(flight.batch.count());
         (self.acknowledged, self.unknown_since, self.hints) = (Some(Instant::now()), None, 0);
+        self.refusal = None;
         self.shared.summary(self.index, |summary| {
             summary.records += count;
             summary.bytes += flight.waiters.bytes;
@@ -416,6 +429,7 @@ impl Task {
                 if is_leaderless(&reply.code) {
                     cluster.set_leader(channel, self.log, None);
                 }
+                self.refusal = Some((link.node, reply));
                 Setback::Again(self.pause().max(Duration::from_millis(after_ms.into())))
             }
             Retry::MayHaveCommitted => {
@@ -478,6 +492,7 @@ impl Task {
             }
         }
         (self.producer, self.next_sequence, self.acknowledged, self.link) = (None, 0, None, None);
+        self.refusal = None;
     }
 }
 

@@ -82,6 +82,12 @@ pub enum SnapshotError {
 }
 
 impl SnapshotError {
+    /// Whether a write has found the disk full.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+    }
+
     /// Whether the content of the disk is unknown, so that the node must stop.
     #[must_use]
     pub const fn leaves_disk_unknown(&self) -> bool {

@@ -14,8 +14,10 @@
 //! in another place is put together from all of them. If the valid part does not grow, the whole file
 //! is fetched from one node after the other, without local data. After that the fetch fails.
 //!
-//! Limits: rounds over all nodes without a byte, attempts per file, the lengths in the manifest,
-//! and free disk space. In memory: one manifest, and the bytes of one call.
+//! Limits: rounds over all nodes without a byte, attempts per file, and the lengths in the manifest.
+//! In memory: one manifest, and the bytes of one call.
+//!
+//! Not here: whether the disk has space for [`Fetcher::missing_bytes`] (the caller).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,6 +32,7 @@ use tidelog_wire::lengths::wide;
 
 use super::error::{SnapshotError, io};
 use super::manifest::{Manifest, ManifestFault, SegmentFile, digest};
+use super::obsolete::obsolete_ranges;
 use super::request::{SnapshotPart, SnapshotRequest};
 use super::reuse::{LocalFile, Part, complete, cut_back, find_local};
 use super::sources::Sources;
@@ -39,8 +42,6 @@ use crate::core::FetchSnapshot;
 
 /// Maximum number of consecutive rounds over all nodes without a byte.
 const ATTEMPTS_MAX: u32 = 5;
-/// Disk space that must stay free, in bytes.
-const RESERVE_BYTES: u64 = 64 << 20;
 
 /// The next action of the caller.
 #[derive(Debug, PartialEq, Eq)]
@@ -83,7 +84,7 @@ pub struct Fetcher {
     cluster: ClusterId,
     metadata: FetchSnapshot,
     state: State,
-    /// Damaged ranges on this disk. Segments that overlap them are fetched, even if the log has
+    /// Damaged and obsolete ranges on this disk. Segments that overlap them are fetched, even if the log has
     /// them.
     damage: Vec<(LogId, Range<Offset>)>,
     /// The logs in this node's checkpoint.
@@ -108,6 +109,8 @@ struct Files {
     /// The length of all files, and of those before the current one.
     bytes: u64,
     done_bytes: u64,
+    /// The disk space that the files needed when the manifest was read.
+    missing_bytes: u64,
     /// Index of the current file.
     at: usize,
     current: Option<Part>,
@@ -123,7 +126,7 @@ impl Fetcher {
     /// Starts a fetch, or continues an earlier one from staging.
     ///
     /// # Errors
-    /// [`SnapshotError::Io`], [`SnapshotError::DiskFull`].
+    /// [`SnapshotError::Io`].
     pub fn new(
         storage: Arc<dyn Storage>,
         data_dir: &Path,
@@ -132,12 +135,13 @@ impl Fetcher {
     ) -> Result<Self, SnapshotError> {
         let staging = Staging::new(storage, data_dir, metadata.group);
         staging.make()?;
+        let damage = obsolete_ranges(&staging);
         let mut fetcher = Self {
             staging,
             cluster,
             metadata,
             state: State::Manifest(Vec::new()),
-            damage: Vec::new(),
+            damage,
             committed: BTreeMap::new(),
             sources: Sources::new(metadata.from),
             progressed: false,
@@ -277,22 +281,25 @@ impl Fetcher {
         (files.done_bytes.saturating_add(current).min(files.bytes), Some(files.bytes))
     }
 
+    /// The disk space that this fetch takes. `None` until the manifest is known. Up to then, no file was written but that.
+    #[must_use]
+    pub const fn missing_bytes(&self) -> Option<u64> {
+        match &self.state {
+            State::Manifest(_) => None,
+            State::Files(files) => Some(files.missing_bytes),
+        }
+    }
+
     fn begin_files(&mut self, manifest: &Manifest) -> Result<(), SnapshotError> {
         let wanted: Vec<_> = manifest.files().collect();
         self.staging.sweep(|log, base| wanted.iter().any(|(of, file)| *of == log && file.base == base))?;
-        let dir = self.staging.dir();
-        let free = self.staging.storage.free_bytes(dir).map_err(io(dir, "get the free disk space"))?;
-        let missing = wanted
+        let missing_bytes = wanted
             .iter()
             .filter(|(log, file)| !self.lies_somewhere(*log, file))
             .map(|(log, file)| file.length.saturating_sub(self.staged_bytes(*log, file)))
             .fold(0, u64::saturating_add);
-        let needed = missing.saturating_add(RESERVE_BYTES);
-        if needed > free {
-            return Err(SnapshotError::DiskFull { group: self.metadata.group, needed, free });
-        }
         let bytes = wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add);
-        self.state = State::Files(Files { wanted, bytes, ..Files::default() });
+        self.state = State::Files(Files { wanted, bytes, missing_bytes, ..Files::default() });
         Ok(())
     }
 

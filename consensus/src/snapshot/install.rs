@@ -7,7 +7,8 @@
 //!    no longer in staging must be in place already. Its directory is synced again, because a
 //!    killed process may not have synced the rename.
 //! 2. Write the snapshot's checkpoint durably, and remove newer ones. An earlier replica on this node
-//!    may have had more entries than the snapshot. The new replica does not have them.
+//!    may have had more entries than the snapshot. The new replica does not have them. A data group also removes its older
+//!    checkpoints. No raft log continues them, and in an idle group they would keep the obsolete segments forever.
 //! 3. In one synced batch, remove the group's entries and the install mark from the raft log, and
 //!    keep the hard state.
 //!
@@ -48,6 +49,10 @@ pub fn install(
 ) -> Result<Checkpoint, SnapshotError> {
     let snapshot = EntryId { index: request.mark.index, term: request.mark.term };
     let checkpoint = put_in_place(engine, request.group, snapshot, request.mark.digest)?;
+    if request.group != GroupId::META {
+        let removed = engine.remove_checkpoints_before(request.group, snapshot.index);
+        removed.map_err(|error| not_stored(request.group, error))?;
+    }
     let write = GroupWrite {
         clear: true,
         hard_state: Some(request.hard_state.clone()),
@@ -180,12 +185,16 @@ fn put_in_place(
             return Err(lost(format!("segment {} of log {log}", file.base)));
         }
     }
-    engine.adopt_checkpoint(&checkpoint).map_err(|error| match (error.is_transient(), error) {
+    engine.adopt_checkpoint(&checkpoint).map_err(|error| not_stored(group, error))?;
+    Ok(checkpoint)
+}
+
+fn not_stored(group: GroupId, error: CheckpointError) -> SnapshotError {
+    match (error.is_transient(), error) {
         // The checkpointer ends the process for the same error.
         (false, CheckpointError::Io { path, source, .. }) => super::error::unsynced(path)(source),
-        (_, error) => failed(error.to_string()),
-    })?;
-    Ok(checkpoint)
+        (_, error) => SnapshotError::Adopt { group, message: error.to_string() },
+    }
 }
 
 /// Whether a file that is not in staging is in its log, with the required length.

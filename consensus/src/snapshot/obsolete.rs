@@ -1,12 +1,12 @@
-//! Makes space for a snapshot: removes the segments that it no longer has.
+//! Makes space for a snapshot: drops the records that it no longer has.
 //!
 //! A node that was away has the old records, and its disk may not hold the new ones beside them. A snapshot has only committed
-//! state. So no replica will ever need a record before the first file that it lists for a log.
+//! state. So no replica will ever need a record before the first file that it lists for a log, or one of a deleted log.
 //!
-//! 1. Write these offsets durably to the file `obsolete` in staging, but none above the sealed segments of this replica.
+//! 1. Write these offsets durably to the file `obsolete` in staging, but none above the checkpoints of this replica.
 //!    An unsafe recovery may continue from here, and its new records must never count as obsolete.
-//! 2. Let the engine remove the segments before them.
-//! 3. Each start repeats step 2 before it opens the logs, so it takes no missing segment for lost.
+//! 2. Let the engine free the space of the records before them.
+//! 3. Each start repeats step 2 before it opens the logs, so it takes no missing record for lost.
 //!
 //! The replica keeps its checkpoints, its raft log and its vote. The file stays until a snapshot is installed.
 //!
@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::ops::Range;
 
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{read_whole, replace_file};
@@ -28,7 +29,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use super::error::{SnapshotError, io, unsynced};
 use super::install::staging_of;
 use super::manifest::LOGS_MAX;
-use super::staging::{OBSOLETE, staged_groups};
+use super::staging::{OBSOLETE, Staging, staged_groups};
 use crate::core::MANIFEST_BYTES_MAX;
 
 /// The first offset of each log that is not obsolete.
@@ -39,14 +40,19 @@ struct Starts {
 
 encode_struct!(Starts { logs: map LOGS_MAX });
 
-/// Removes the segments of `group` that the staged snapshot with this digest has made obsolete. Returns their number.
-/// No installation or repair of the group may be under way.
+/// Drops the records of `group` that the staged snapshot with this digest has made obsolete. That includes all records of the
+/// logs that the group has `deleted` before it. No installation or repair of the group may be under way.
 ///
 /// # Errors
 /// [`SnapshotError::Io`], [`SnapshotError::Manifest`]: nothing was removed.
-pub fn remove_obsolete(engine: &Engine, group: GroupId, digest: u64) -> Result<usize, SnapshotError> {
+pub fn remove_obsolete(
+    engine: &Engine,
+    group: GroupId,
+    digest: u64,
+    deleted: &[LogId],
+) -> Result<(), SnapshotError> {
     let staging = staging_of(engine, group);
-    let Some((manifest, _)) = staging.manifest(digest)? else { return Ok(0) };
+    let Some((manifest, _)) = staging.manifest(digest)? else { return Ok(()) };
     let checkpoint =
         manifest.checkpoint().map_err(|fault| SnapshotError::Manifest { group, digest, fault })?;
     let mut of_snapshot: BTreeMap<LogId, Offset> =
@@ -54,12 +60,13 @@ pub fn remove_obsolete(engine: &Engine, group: GroupId, digest: u64) -> Result<u
     for (log, file) in manifest.files() {
         of_snapshot.entry(log).and_modify(|start| *start = file.base.min(*start));
     }
+    of_snapshot.extend(deleted.iter().map(|log| (*log, Offset(u64::MAX))));
     // Another leader may have offered a newer snapshot before.
-    let mut starts = recorded(engine, group)?;
+    let mut starts = recorded(&staging)?;
     for (log, start) in of_snapshot {
-        let Some(sealed_end) = engine.sealed_end(log) else { continue };
+        let Some(end) = engine.checkpointed_end(log) else { continue };
         let known = starts.logs.entry(log).or_default();
-        *known = start.min(sealed_end).max(*known);
+        *known = start.min(end).max(*known);
     }
     let (path, content) = (staging.dir().join(OBSOLETE), starts.to_bytes());
     let file = [crc32c::crc32c(&content).to_le_bytes().as_slice(), &content].concat();
@@ -67,16 +74,15 @@ pub fn remove_obsolete(engine: &Engine, group: GroupId, digest: u64) -> Result<u
     engine
         .with_reserve(write, |error| error.kind() == ErrorKind::StorageFull)
         .map_err(io(&path, "write the file"))?;
-    Ok(remove(engine, &starts))
+    remove(engine, &starts);
+    Ok(())
 }
 
 /// Repeats an earlier [`remove_obsolete`]. Call it after an installation or repair is finished, and before the logs are opened.
 /// If the record cannot be read, the missing segments count as damaged.
 pub fn remove_obsolete_again(engine: &Engine, group: GroupId) {
-    match recorded(engine, group) {
-        Ok(starts) => {
-            remove(engine, &starts);
-        }
+    match recorded(&staging_of(engine, group)) {
+        Ok(starts) => remove(engine, &starts),
         Err(error) => tracing::warn!(%group, "cannot tell which segments are obsolete: {error}"),
     }
 }
@@ -95,19 +101,23 @@ pub fn forget_obsolete(engine: &Engine) -> Result<(), SnapshotError> {
     Ok(())
 }
 
-fn remove(engine: &Engine, starts: &Starts) -> usize {
-    let of_log = |(log, start): (&LogId, &Offset)| {
-        let removed = engine.remove_obsolete(*log, *start);
-        removed
-            .inspect_err(|error| tracing::warn!(%log, "cannot remove obsolete segments: {error}"))
-            .unwrap_or(0)
-    };
-    starts.logs.iter().map(of_log).sum()
+/// The records that may be missing in the files of the logs. None if the record of them cannot be read.
+pub(super) fn obsolete_ranges(staging: &Staging) -> Vec<(LogId, Range<Offset>)> {
+    let starts = recorded(staging).unwrap_or_default();
+    starts.logs.into_iter().map(|(log, start)| (log, Offset::ZERO..start)).collect()
 }
 
-fn recorded(engine: &Engine, group: GroupId) -> Result<Starts, SnapshotError> {
-    let path = staging_of(engine, group).dir().join(OBSOLETE);
-    let file = match read_whole(engine.storage().as_ref(), &path, MANIFEST_BYTES_MAX) {
+fn remove(engine: &Engine, starts: &Starts) {
+    for (log, start) in &starts.logs {
+        if let Err(error) = engine.remove_obsolete(*log, *start) {
+            tracing::warn!(%log, "cannot free the space of obsolete records: {error}");
+        }
+    }
+}
+
+fn recorded(staging: &Staging) -> Result<Starts, SnapshotError> {
+    let path = staging.dir().join(OBSOLETE);
+    let file = match read_whole(staging.storage.as_ref(), &path, MANIFEST_BYTES_MAX) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::FileTooLarge) => Vec::new(),
         read => read.map_err(io(&path, "read the file"))?,
     };

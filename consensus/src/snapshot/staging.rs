@@ -3,7 +3,7 @@
 //! | name | content |
 //! |---|---|
 //! | `manifest` | the complete manifest of the snapshot that is being fetched |
-//! | `obsolete` | the segments that were removed to make space: see `super::obsolete` |
+//! | `obsolete` | the records that were dropped to make space: see `super::obsolete` |
 //! | `repair` | a repair with these files has begun: the last entry of the snapshot (index and term), and the hash of its manifest (8 bytes each, little-endian) |
 //! | `<generation>-<partition>-<base>.part` | an incomplete file; its length is the progress |
 //! | `<generation>-<partition>-<base>.seg` | a complete file, verified and synced |

@@ -25,7 +25,7 @@ use std::ops::{Range, RangeBounds, RangeInclusive};
 use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 
 use crate::checkpoint::store::KEPT;
-use crate::checkpoint::{Checkpoint, EntryId};
+use crate::checkpoint::{Checkpoint, EntryId, LogState};
 use crate::locks::{Condvar, Mutex, MutexGuard, PoisonError, locked};
 use crate::storage::Position;
 use crate::storage::open_files::SegmentKey;
@@ -35,8 +35,24 @@ use crate::storage::open_files::SegmentKey;
 struct Named {
     entry: EntryId,
     logs: BTreeMap<LogId, (Offset, Offset)>,
-    /// The offset below which all segments of a log were sealed.
-    sealed: BTreeMap<LogId, Offset>,
+    covered: BTreeMap<LogId, Covered>,
+}
+
+/// The part of a log that a checkpoint covers. A later checkpoint has a greater one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Covered {
+    /// The offset below which all segments were sealed.
+    pub(crate) sealed_end: Offset,
+    /// The end of the frames in the segment that begins there. Zero if there was none.
+    pub(crate) active_position: Position,
+    /// The log end.
+    pub(crate) end: Offset,
+}
+
+impl Covered {
+    fn of(state: &LogState) -> Self {
+        Self { sealed_end: state.sealed_end(), active_position: state.active_position, end: state.end }
+    }
 }
 
 /// What a pin names.
@@ -148,8 +164,8 @@ impl FileRetention {
         state.writes_in_doubt.remove(&checkpoint.group);
         let known = state.named.entry(checkpoint.group).or_default();
         known.retain(|named| named.entry != checkpoint.applied);
-        let sealed = checkpoint.logs.iter().map(|log| (log.log, log.state.sealed_end())).collect();
-        known.push(Named { entry: checkpoint.applied, logs, sealed });
+        let covered = checkpoint.logs.iter().map(|log| (log.log, Covered::of(&log.state))).collect();
+        known.push(Named { entry: checkpoint.applied, logs, covered });
         known.sort_by_key(|named| Reverse(named.entry));
         known.truncate(kept);
         known.iter().map(|named| named.entry).collect()
@@ -158,13 +174,23 @@ impl FileRetention {
     /// The offset below which every kept checkpoint has only sealed segments of the log. `None` if one of them
     /// does not have the log, or cannot be read.
     pub(crate) fn sealed_end(&self, log: LogId) -> Option<Offset> {
-        locked(&self.state).sealed_end(log)
+        self.covered(log).map(|covered| covered.sealed_end)
+    }
+
+    /// The part of the log that every kept checkpoint covers. `None` as for [`FileRetention::sealed_end`].
+    pub(crate) fn covered(&self, log: LogId) -> Option<Covered> {
+        locked(&self.state).covered(log)
+    }
+
+    /// Whether a pin names the file that ends at `end`.
+    pub(crate) fn is_pinned(&self, key: SegmentKey, end: Offset) -> bool {
+        locked(&self.state).is_pinned(key, end)
     }
 
     /// The offset below which the newest checkpoint has only sealed segments of the log. `None` if it lacks the log.
     pub(crate) fn newest_sealed_end(&self, log: LogId) -> Option<Offset> {
         let state = locked(&self.state);
-        state.named.values().find_map(|kept| kept.first()?.sealed.get(&log).copied())
+        state.named.values().find_map(|kept| Some(kept.first()?.covered.get(&log)?.sealed_end))
     }
 
     /// Registers that the raft log of `group` refers to the frame of this entry.
@@ -191,10 +217,10 @@ impl FileRetention {
     /// as the segment that takes appends.
     pub(crate) fn begin_replacement(&self, (log, base): SegmentKey, end: Offset) -> Option<Replacement<'_>> {
         let (mut state, key) = (locked(&self.state), (log, base));
-        let is_busy = state.pins.values().any(|pinned| pinned.names(key, end))
+        let is_busy = state.is_pinned(key, end)
             || state.unlinking.contains_key(&key)
             || state.released.contains_key(&key)
-            || state.sealed_end(log).is_none_or(|sealed| end > sealed);
+            || state.covered(log).is_none_or(|covered| end > covered.sealed_end);
         if is_busy {
             return None;
         }
@@ -373,7 +399,11 @@ impl Drop for Due<'_> {
 }
 
 impl RetentionState {
-    fn sealed_end(&self, log: LogId) -> Option<Offset> {
+    fn is_pinned(&self, key: SegmentKey, end: Offset) -> bool {
+        self.pins.values().any(|pinned| pinned.names(key, end))
+    }
+
+    fn covered(&self, log: LogId) -> Option<Covered> {
         if !self.writes_in_doubt.is_empty() {
             return None;
         }
@@ -384,7 +414,7 @@ impl RetentionState {
             .values()
             .find(of_group)
             .filter(|kept| !self.has_unreadable_checkpoint || kept.len() >= KEPT)?;
-        kept.iter().map(|named| named.sealed.get(&log).copied()).min().flatten()
+        kept.iter().map(|named| named.covered.get(&log).copied()).min().flatten()
     }
 
     fn is_orphan(&self, log: LogId) -> bool {
@@ -399,7 +429,7 @@ impl RetentionState {
         let is_named = || self.named.values().flatten().any(|named| reaches_into(&named.logs, key, end));
         !self.writes_in_doubt.is_empty()
             || (!is_obsolete && (is_named() || self.may_be_referred(key.0, end)))
-            || self.pins.values().any(|pinned| pinned.names(key, end))
+            || self.is_pinned(key, end)
     }
 
     /// Whether a kept checkpoint may need a file of `log` that ends at `end`, for a later reference.

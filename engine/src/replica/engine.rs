@@ -147,6 +147,13 @@ impl Engine {
         self.core.reserve.with_reserve(attempt, is_full)
     }
 
+    /// Frees the disk reserve, for work that found the disk full and cannot use [`Engine::with_reserve`]. Returns false
+    /// if the reserve was not allocated, or stays.
+    #[must_use]
+    pub fn release_reserve(&self) -> bool {
+        self.core.reserve.release()
+    }
+
     /// Measures the space that the file system has [preallocated](Storage::preallocates) for segments. It counts as free
     /// until the next call. Reads the metadata of each segment, so it may block.
     pub fn measure_preallocation(&self) {

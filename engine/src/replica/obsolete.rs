@@ -1,38 +1,49 @@
-//! Removes segments that the group has trimmed, on a replica that has missed these trims.
+//! Frees the space of records that the group has trimmed or deleted, on a replica that has missed these entries.
 //!
-//! Such a replica needs a snapshot, and its disk may not have space for the old segments and the new ones. But it cannot
-//! raise its log start: apply must see the same state on all replicas. So the log keeps its start, and only lacks the files.
+//! Such a replica needs a snapshot, and its disk may not have space for the old records and the new ones. But it cannot
+//! raise its log start: apply must see the same state on all replicas. So the log keeps its start, and only lacks the bytes.
 //!
-//! For a reader these records are like damaged ones. But they get no mark and no finding, because nobody must repair them.
-//! Only segments that all kept checkpoints have sealed are removed. So appends continue in the same file, and the raft log
-//! refers to none of their frames that a start needs.
+//! For a reader these records are like damaged ones. But they get no mark, because nobody must repair them.
+//! Only records that all kept checkpoints cover are dropped, so the raft log refers to none of their frames that a start needs.
+//! Sealed segments are removed. The active one gets a hole instead: appends continue at the same position of the same file,
+//! as on all other replicas.
 //!
-//! Not here: the proof that the trims are committed, and its durable record (the fetch of the snapshot).
+//! Not here: the proof that the entries are committed, and its durable record (the fetch of the snapshot).
 
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::engine::Engine;
+use crate::directory::retention::Covered;
 use crate::log::error::LogError;
+use crate::segment::header::FIRST_FRAME;
+use crate::storage::OpenMode;
+
+/// A hole has whole pages. So the file system writes no page again that has the header or a later frame.
+const PAGE_BYTES: u64 = 4096;
 
 impl Engine {
-    /// The offset below which all kept checkpoints have only sealed segments of `log`. `None` if that is unknown.
+    /// The offset up to which all kept checkpoints cover `log`. `None` if that is unknown.
     #[must_use]
-    pub fn sealed_end(&self, log: LogId) -> Option<Offset> {
-        self.core.retention.sealed_end(log)
+    pub fn checkpointed_end(&self, log: LogId) -> Option<Offset> {
+        self.core.retention.covered(log).map(|covered| covered.end)
     }
 
-    /// Declares that no replica needs the records of `log` below `start`, and removes their whole sealed segments, unless
-    /// a pin names them. Returns the number of these segments. The log may be open.
-    /// `start` must not be above an earlier [`Engine::sealed_end`], so that it can never concern a later record.
+    /// Declares that no replica needs the records of `log` below `start`. Frees the space of the segments in which the
+    /// checkpoints cover no other record, unless a pin names them. The log may be open.
+    /// `start` must not be above an earlier [`Engine::checkpointed_end`], so that it can never concern a later record.
     ///
     /// The engine forgets this when it closes. Record it durably first, and call again before the log is opened.
     ///
     /// # Errors
-    /// [`LogError::Io`]: the files cannot be listed, and none was removed.
-    pub fn remove_obsolete(&self, log: LogId, start: Offset) -> Result<usize, LogError> {
-        let retention = &self.core.retention;
-        retention.declare_obsolete(log, start);
-        let Some(sealed_end) = retention.sealed_end(log) else { return Ok(0) };
+    /// [`LogError::Io`]: the files cannot be listed, or the active segment keeps its space.
+    pub fn remove_obsolete(&self, log: LogId, start: Offset) -> Result<(), LogError> {
+        self.core.retention.declare_obsolete(log, start);
+        let Some(covered) = self.core.retention.covered(log) else { return Ok(()) };
+        self.remove_sealed(log, covered.sealed_end, start)?;
+        if covered.end <= start { self.punch_active(log, covered) } else { Ok(()) }
+    }
+
+    fn remove_sealed(&self, log: LogId, sealed_end: Offset, start: Offset) -> Result<(), LogError> {
         let sealed = self.files_of(log)?.into_iter().filter(|(base, _)| *base < sealed_end);
         let with_ends = sealed.map(|(base, next)| (base, next.min(sealed_end)));
         let obsolete: Vec<(Offset, Offset)> = with_ends.filter(|(_, end)| *end <= start).collect();
@@ -42,8 +53,22 @@ impl Engine {
                 view.segments.remove(*base);
             }
         }
-        retention.release_files(log, &obsolete);
+        self.core.retention.release_files(log, &obsolete);
         self.core.unlink_unnamed_of(log);
-        Ok(obsolete.len())
+        Ok(())
+    }
+
+    /// Needs no sync: after a crash, the old bytes are as good as the hole.
+    fn punch_active(&self, log: LogId, covered: Covered) -> Result<(), LogError> {
+        let base = covered.sealed_end;
+        let hole_start = FIRST_FRAME.get().next_multiple_of(PAGE_BYTES);
+        let hole_end = covered.active_position.get() / PAGE_BYTES * PAGE_BYTES;
+        if hole_start >= hole_end || self.core.retention.is_pinned((log, base), covered.end) {
+            return Ok(());
+        }
+        let path = self.core.segment_path(log, base);
+        let file = self.core.storage.open(&path, OpenMode::ReadWrite);
+        let punched = file.and_then(|file| file.punch_hole(hole_start..hole_end));
+        punched.map_err(|source| LogError::Io { path, action: "punch a hole in", source })
     }
 }

@@ -24,7 +24,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::{Advice, AtFlags, CWD, FlockOperation, OFlags, StatxFlags, makedev};
+use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, FlockOperation, OFlags, StatxFlags, makedev};
 use rustix::io::ReadWriteFlags;
 use rustix::process::{Resource, getrlimit};
 
@@ -253,6 +253,11 @@ impl File for OsFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(rustix::fs::fallocate(&self.file, mode, range.start, range.end.saturating_sub(range.start))?)
     }
 
     fn sync(&self) -> io::Result<()> {

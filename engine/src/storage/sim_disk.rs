@@ -77,6 +77,8 @@ struct State {
     next_lock: u64,
     faults: Faults,
     free_bytes: u64,
+    /// Space behind the end of files. The disk reports it as used, but any write can take it.
+    preallocated: BTreeMap<PathBuf, u64>,
     chance: Chance,
     changes: u64,
     written_bytes: u64,
@@ -96,6 +98,7 @@ impl SimDisk {
             next_lock: 0,
             faults: Faults::default(),
             free_bytes: FREE_BYTES_DEFAULT,
+            preallocated: BTreeMap::new(),
             chance: Chance::new(seed),
             changes: 0,
             written_bytes: 0,
@@ -178,6 +181,11 @@ impl SimDisk {
     /// Sets the free space. A write that needs more fails with `StorageFull`.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.state().free_bytes = bytes;
+    }
+
+    /// Reports so many free bytes as used by this file, until the next crash. XFS does that for growing files.
+    pub fn preallocate(&self, path: &Path, bytes: u64) {
+        self.state().preallocated.insert(path.to_path_buf(), bytes);
     }
 
     /// Number of operations so far that could change the state after a crash.
@@ -315,6 +323,7 @@ impl State {
         self.session = self.session.saturating_add(1);
         self.open.clear();
         self.locks.clear();
+        self.preallocated.clear();
         self.faults.clear();
         self.stop_at = None;
     }
@@ -378,7 +387,8 @@ impl State {
         let added = u64::try_from(bytes.len()).map_err(|_| ErrorKind::FileTooLarge)?;
         let end = position.checked_add(added).ok_or(ErrorKind::FileTooLarge)?;
         let len = self.names.contents(ino)?.cached().len();
-        self.grow(len, end.max(len))
+        let filled_holes = self.names.contents(ino)?.hole_bytes(position..end);
+        self.grow(len - filled_holes, end.max(len))
     }
 
     /// Writes to the cache only. The data never reaches the disk.

@@ -7,6 +7,7 @@
 //!   network and writes to staging. Any connected node may send the files. New snapshot metadata
 //!   ends an older fetch. Files that are used in place stay pinned until the snapshot is installed,
 //!   or until the core no longer needs it.
+//! - **Space** (`space`): what a fetch does if the disk is almost full.
 //! - **Installation**: on a blocking thread, with the group's state machine closed. A start
 //!   continues it if the raft log has an install mark. If the disk prevented it, it continues when
 //!   the replica restarts (`super::replicas::resuming`).
@@ -20,6 +21,7 @@
 
 pub(super) mod bandwidth;
 pub(super) mod repair;
+mod space;
 mod splits;
 pub(super) mod transfers;
 
@@ -34,8 +36,8 @@ use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapsh
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::snapshot::{
     Ended, Exports, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot,
-    are_in_place, build_manifest, discard_staged, finish_repair, install, remove_obsolete,
-    remove_obsolete_again, staged_groups,
+    are_in_place, build_manifest, discard_staged, finish_repair, install, remove_obsolete_again,
+    staged_groups,
 };
 use tidelog_consensus::transport::{BulkObject, BulkSource, Network, ServeError};
 use tidelog_engine::directory::Clock;
@@ -107,6 +109,14 @@ struct Fetch {
     idle_since: Option<Duration>,
     /// Number of failed repairs since the last successful one.
     failed_repairs: usize,
+}
+
+/// Why a replica fetches a snapshot.
+enum Purpose {
+    /// It lacks entries that its leader no longer has.
+    CatchUp,
+    /// These records are damaged here, so the fetch uses no local data for them.
+    Repair(Vec<(LogId, Range<Offset>)>),
 }
 
 /// The connections of a [`SnapshotManager`] to the rest of the node.
@@ -548,7 +558,7 @@ impl SnapshotManager {
         let Some(staging_lock) = staging_lock else { return };
         let _guard = staging_lock.lock().await;
         let result = match self.is_wanted(&offer) {
-            true => self.fetch_making_space(offer).await,
+            true => self.fetch_with_reserve(offer).await,
             false => return,
         };
         let FetchSnapshot { group, snapshot, digest, .. } = offer;
@@ -573,25 +583,16 @@ impl SnapshotManager {
         self.inbox.push_input(Input::SnapshotStaged { group, snapshot, result: staged });
     }
 
-    /// As [`Self::fetch_all`]. If the disk is too full, removes the segments that the snapshot has made obsolete, and tries again.
-    async fn fetch_making_space(
+    /// As [`Self::fetch_all`]. If a write finds the disk full, releases the disk reserve and continues.
+    async fn fetch_with_reserve(
         &self,
         offer: FetchSnapshot,
     ) -> Result<Option<(StagedSnapshot, Pin)>, SnapshotError> {
-        let full = match self.fetch_all(offer, Vec::new()).await {
-            Err(full @ SnapshotError::DiskFull { .. }) => full,
-            fetched => return fetched,
-        };
-        let Some(Open { engine, .. }) = self.files() else { return Ok(None) };
-        let group = offer.group;
-        let segments =
-            remove_obsolete(&engine, group, offer.digest).map_err(|error| self.end_if_fatal(error))?;
-        drop(engine);
-        if segments == 0 {
-            return Err(full);
+        let release = || self.files().is_some_and(|open| open.engine.release_reserve());
+        match self.fetch_all(offer, &Purpose::CatchUp).await {
+            Err(error) if error.is_full() && release() => self.fetch_all(offer, &Purpose::CatchUp).await,
+            fetched => fetched,
         }
-        tracing::warn!(%group, segments, "made space for a snapshot: removed segments that the group has trimmed");
-        self.fetch_all(offer, Vec::new()).await
     }
 
     /// Releases the fetch of the group. Its snapshot was installed, or is no longer needed.
@@ -608,15 +609,15 @@ impl SnapshotManager {
     }
 
     /// Fetches until all files are staged, or in place and pinned. Returns `None` if the snapshot is no
-    /// longer needed. Does not use local data in the `damaged` ranges.
+    /// longer needed.
     async fn fetch_all(
         &self,
         offer: FetchSnapshot,
-        damaged: Vec<(LogId, Range<Offset>)>,
+        purpose: &Purpose,
     ) -> Result<Option<(StagedSnapshot, Pin)>, SnapshotError> {
         // No checkpoint names the files of a former replica. The next checkpoint of any group may delete
         // them before they are pinned, and compaction may replace them. Then they are fetched.
-        while let Some(staged) = self.fetch_files(offer, damaged.clone()).await? {
+        while let Some(staged) = self.fetch_files(offer, purpose).await? {
             let Some(Open { engine, .. }) = self.files() else { break };
             if let Some(pin) = engine.pin_existing(staged.reused.clone())
                 && are_in_place(&engine, &staged)?
@@ -630,7 +631,7 @@ impl SnapshotManager {
     async fn fetch_files(
         &self,
         offer: FetchSnapshot,
-        damaged: Vec<(LogId, Range<Offset>)>,
+        purpose: &Purpose,
     ) -> Result<Option<StagedSnapshot>, SnapshotError> {
         let Some(Open { engine, transport: Some(transport), .. }) = self.files() else {
             return Ok(None);
@@ -639,13 +640,23 @@ impl SnapshotManager {
         let storage = Arc::clone(engine.storage());
         let mut fetcher =
             Fetcher::new(storage, engine.dir(), cluster, offer).map_err(|error| self.end_if_fatal(error))?;
+        let damaged = match purpose {
+            Purpose::CatchUp => Vec::new(),
+            Purpose::Repair(damaged) => damaged.clone(),
+        };
         let _shown = self.transfers.begin(offer.group, damaged.first().map(|(log, _)| *log), offer.from);
         fetcher.distrust(damaged);
         if let Ok(Some(own)) = engine.load_checkpoint(offer.group) {
             fetcher.continue_from(own.newest);
         }
         drop(engine);
+        let mut has_space = false;
         while self.is_wanted(&offer) {
+            if !has_space && let Some(needed) = fetcher.missing_bytes() {
+                let Some(Open { engine, .. }) = self.files() else { break };
+                space::find(&engine, &offer, purpose, needed)?;
+                has_space = true;
+            }
             self.transfers.advance(offer.group, fetcher.progress());
             if fetcher.settle_file().map_err(|error| self.end_if_fatal(error))? {
                 continue;

@@ -12,12 +12,14 @@ from confluent_kafka import KafkaError
 from system.disks.device import BLOCK
 from system.disks.volume import FILE_SYSTEMS, is_readable
 from system.harness.kafka import send
-from system.harness.network import get
+from system.harness.network import get, metric
 from system.harness.processes import MIB, SECONDS_MAX, poll, run, until
 from system.harness.workload import MARK, wait_for_equal_replicas, wait_for_health
 
 # The exit code after a failed write or sync.
 DISK_FAILED = 3
+# With less free space, a node refuses appends.
+APPENDS_NEED_BYTES = 64 * MIB
 # A single node has no peer that could hide a loss.
 also_alone = pytest.mark.parametrize("nodes", [1, 3], ids=["alone", "three"])
 
@@ -146,9 +148,9 @@ def test_a_node_starts_with_a_bad_block(site, kind):
     workload.verify()
 
 
-def answers(site, node):
+def is_ready(site, node):
     site.processes[node].check()
-    return get(f"http://{site.address(node, 3)}/healthz", may_fail=True)
+    return get(f"http://{site.address(node, 3)}/readyz", may_fail=True)
 
 
 def refuses_appends(site):
@@ -184,27 +186,63 @@ def test_compression_does_not_shrink_the_reserve(site):
     assert not is_compressed(site.data(0) / "reserve")
 
 
-def test_a_returning_node_needs_no_space_for_obsolete_segments(site):
-    """Regression: the node needed space for the new segments beside those that retention had removed elsewhere."""
+@pytest.mark.parametrize("old_records", ["trimmed", "deleted"])
+def test_a_returning_node_needs_no_space_for_obsolete_records(site, old_records):
+    """Regression: the node needed space for the new records beside those that the others had removed."""
     workload, kept_bytes = site.begin(), 100 * MIB
-    site.create("history", "--segment-bytes", "4MiB", "--retention-bytes", kept_bytes)
+    # One active segment has all records of the deleted channel.
+    segment_bytes = {"trimmed": "4MiB", "deleted": "256MiB"}[old_records]
+    site.create("history", "--segment-bytes", segment_bytes, "--retention-bytes", kept_bytes + 4 * MIB)
     records = [os.urandom(MIB // 2)] * (2 * kept_bytes // MIB)
     send(site.kafka.producer(), records, topic="history")
     workload.stop()
     wait_for_equal_replicas(site)
     site.crash(2)
-    send(site.kafka.producer(), records + records[:20], topic="history")
 
     def log_start():
         return site.json("channel", "describe", "history")["partitions"][0]["log_start"]
 
-    until("retention removes all that node 2 has", lambda: log_start() > len(records))
-    site.volumes[2].fill(kept_bytes - 10 * MIB)
+    if old_records == "trimmed":
+        send(site.kafka.producer(), records + records[:30], topic="history")
+        until("retention removes all that node 2 has", lambda: log_start() > len(records))
+    else:
+        site.delete("history")
+        site.create("history")
+        send(site.kafka.producer(), records, topic="history")
+    site.volumes[2].fill(kept_bytes - 40 * MIB)
     site.start_nodes(2)
     wait_for_equal_replicas(site)
     site.volumes[2].filler.unlink()
     wait_for_health(site)
     workload.verify_records()
+
+
+@pytest.mark.parametrize("nodes", [1], ids=["alone"])
+@pytest.mark.parametrize("file_system", ["xfs"])
+def test_preallocated_space_is_not_a_full_disk(site):
+    """Regression: 40 growing partitions of 663 MiB held 940 MiB, and the node refused records."""
+    workload, volume, record, partitions = site.begin(), site.volumes[0], os.urandom(MIB // 2), 40
+    site.create("growing", partitions=partitions)
+    site.create("probe")
+    records = [{"value": record, "partition": partition} for partition in range(partitions)]
+    producer = site.kafka.producer()
+    for _ in range(18):
+        send(producer, records, topic="growing")
+    volume.fill(40 * MIB)
+    generation = site.json("channel", "describe", "growing")["generation"]
+    files = [file.stat() for file in site.data(0).glob(f"logs/{generation}/*/*.seg")]
+    preallocated = sum(512 * file.st_blocks - file.st_size for file in files)
+    assert volume.free_bytes() < APPENDS_NEED_BYTES and preallocated > 150 * MIB, "XFS has preallocated too little"
+
+    def free_for_node():
+        return metric(get(f"http://{site.address(0, 3)}/metrics"), "tidelog_disk_free_bytes")
+
+    until("the node has measured the full disk", lambda: free_for_node() < preallocated + APPENDS_NEED_BYTES)
+    # More than the free space, in another file. So XFS must take some of its preallocation back.
+    send(site.kafka.producer({"retries": 0}, is_idempotent=False), [record] * 100, topic="probe")
+    assert "reserve was released" not in site.log(0)
+    volume.filler.unlink()
+    workload.verify()
 
 
 def test_two_nodes_go_on_beside_a_full_disk(site):
@@ -232,9 +270,10 @@ def test_nodes_start_and_serve_reads_on_full_disks(site):
         for volume in site.volumes:
             volume.fill(free_bytes)
         site.start_nodes(*site.nodes)
-        until("nodes that run", lambda: all(answers(site, node) for node in site.nodes))
+        until("ready nodes", lambda: all(is_ready(site, node) for node in site.nodes))
         until("refused appends", lambda: refuses_appends(site))
         workload.read_orders()
+    site.refuses("E2117", "produce", "probe", given="record\n")
     # An operator can free space.
     site.delete("probe")
     for volume in site.volumes:

@@ -222,17 +222,6 @@ fn a_fetch_fails_after_several_rounds_without_a_byte() {
 }
 
 #[test]
-fn a_full_disk_refuses_the_snapshot_before_the_first_file() {
-    let leader = Leader::new();
-    let follower = Site::format(1);
-    follower.disk.set_free_bytes(64 << 20);
-    let mut fetcher = leader.fetcher(&follower);
-    let ask = fetcher.next_step().unwrap();
-    let error = leader.serve(&mut fetcher, &ask, u64::MAX).unwrap_err();
-    assert!(matches!(error, SnapshotError::DiskFull { .. }), "{error}");
-}
-
-#[test]
 fn exported_files_stay_while_they_are_pinned_and_are_refused_afterwards() {
     let mut leader = Leader::new();
     // All records are trimmed, with two checkpoints. Without the pin, the files would be deleted.

@@ -202,8 +202,9 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Marks a range as damaged.
+    /// Marks a range as damaged, except for its obsolete part.
     pub(crate) fn mark(&mut self, from: Offset, to: Offset) {
+        let from = self.core.retention.without_obsolete(self.id, from..to).start;
         if self.damage.mark(from..to) {
             tracing::error!(log = %self.id, start = %from, end = %to, "offsets are damaged on this node");
         }
@@ -223,7 +224,7 @@ impl<'a> Recovery<'a> {
             return;
         }
         if self.judge(path, Position::ZERO, MarkSide::BelowMark, Seen::Missing) == RecoveryAction::Corrupt {
-            self.mark(needed.start, to);
+            self.mark(from, to);
         }
     }
 

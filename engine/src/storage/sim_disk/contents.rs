@@ -18,6 +18,8 @@ use super::chance::Chance;
 use super::image::{Image, PAGE, SECTOR};
 use crate::locks::Arc;
 
+const ZERO_PAGE: [u8; 4096] = [0; 4096];
+
 /// A change that no sync has covered yet.
 #[derive(Clone, Debug)]
 enum Unsynced {
@@ -72,6 +74,8 @@ pub(super) struct Contents {
     spoiled: Vec<Range<u64>>,
     /// The numbers of the cached pages whose first sync has failed. The disk keeps zeros for them.
     stuck: BTreeSet<u64>,
+    /// The numbers of the pages that were punched out. They take no space.
+    holes: BTreeSet<u64>,
 }
 
 impl Contents {
@@ -81,6 +85,29 @@ impl Contents {
 
     pub(super) const fn unsynced(&self) -> usize {
         self.unsynced.len()
+    }
+
+    /// The space that the file takes.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.cached.len() - self.hole_bytes(0..u64::MAX)
+    }
+
+    /// The size of the holes that `range` touches.
+    pub(super) fn hole_bytes(&self, range: Range<u64>) -> u64 {
+        if range.is_empty() {
+            return 0;
+        }
+        wide(self.holes.range(range.start / PAGE..range.end.div_ceil(PAGE)).count()) * PAGE
+    }
+
+    /// Punches out the whole pages in `range`. For a crash, that is like a write of zeros.
+    pub(super) fn punch(&mut self, range: Range<u64>) {
+        for page in range.start.div_ceil(PAGE)..range.end.min(self.cached.len()) / PAGE {
+            if !self.holes.contains(&page) {
+                self.write(page * PAGE, &ZERO_PAGE);
+                self.holes.insert(page);
+            }
+        }
     }
 
     pub(super) fn write(&mut self, position: u64, bytes: &[u8]) {
@@ -94,6 +121,8 @@ impl Contents {
     /// brings it to the disk.
     pub(super) fn write_lost(&mut self, position: u64, bytes: &[u8]) {
         self.cached.write(position, bytes);
+        let end = position.saturating_add(wide(bytes.len()));
+        self.holes.retain(|page| bytes.is_empty() || !(position / PAGE..end.div_ceil(PAGE)).contains(page));
     }
 
     /// Bytes of a misdirected write land in this file, as far as it reaches.
@@ -133,6 +162,7 @@ impl Contents {
 
     pub(super) fn truncate(&mut self, len: u64) {
         self.cached.truncate(len);
+        self.holes.retain(|page| *page < len / PAGE);
         self.stuck.retain(|page| *page < len.div_ceil(PAGE));
         self.unsynced.push(Unsynced::Truncate { len });
     }
@@ -218,6 +248,11 @@ impl Contents {
             result.truncate(lengths.len);
         }
         std::mem::take(&mut self.stuck).into_iter().for_each(|page| result.clear_page(page));
+        self.holes.retain(|page| {
+            let mut found = ZERO_PAGE;
+            result.read(page * PAGE, &mut found);
+            *page < result.len() / PAGE && found == ZERO_PAGE
+        });
         self.cached = result.clone();
         self.durable = result;
         self.unsynced.clear();

@@ -126,8 +126,22 @@ impl File for SimFile {
             return Err(struck.failure.error());
         }
         let before = state.names.contents(self.ino)?.cached().len();
-        state.grow(before, len)?;
+        let cut_holes = state.names.contents(self.ino)?.hole_bytes(len..before);
+        state.grow(before - cut_holes, len)?;
         state.names.contents_mut(self.ino)?.truncate(len);
+        Ok(())
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        let mut state = self.writable()?;
+        if let Some(struck) = state.begin(Operation::Truncate, &self.path, range.end)? {
+            return Err(struck.failure.error());
+        }
+        let contents = state.names.contents_mut(self.ino)?;
+        let before = contents.disk_bytes();
+        contents.punch(range);
+        let freed = before - contents.disk_bytes();
+        state.give_back(freed);
         Ok(())
     }
 

@@ -94,7 +94,8 @@ impl Names {
         let ino = self.find(path)?;
         let device = self.mount_of(path).and_then(|mount| self.find(mount).ok());
         let len = self.contents(ino).map_or(0, |contents| contents.cached().len());
-        Ok(FileFacts { device: device.unwrap_or(ROOT).0, inode: ino.0, len, disk_bytes: len })
+        let disk_bytes = self.contents(ino).map_or(0, Contents::disk_bytes);
+        Ok(FileFacts { device: device.unwrap_or(ROOT).0, inode: ino.0, len, disk_bytes })
     }
 
     pub(super) fn contents(&self, ino: Ino) -> io::Result<&Contents> {
@@ -194,9 +195,9 @@ impl Names {
     /// Removes a file name. Returns the bytes freed.
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<u64> {
         let ino = self.find(path)?;
-        let len = self.contents(ino)?.cached().len();
+        let freed = self.contents(ino)?.disk_bytes();
         self.unlink(path, ino)?;
-        Ok(len)
+        Ok(freed)
     }
 
     pub(super) fn remove_dir(&mut self, path: &Path) -> io::Result<()> {
@@ -235,7 +236,7 @@ impl Names {
         let mut freed = 0;
         if let Some(replaced) = self.dir(to_place.dir)?.cached.get(&to_place.name) {
             match (self.nodes.get(replaced), moved_is_dir) {
-                (Some(Node::File(contents)), false) => freed = contents.cached().len(),
+                (Some(Node::File(contents)), false) => freed = contents.disk_bytes(),
                 (Some(Node::File(_)), true) => return Err(ErrorKind::NotADirectory.into()),
                 (Some(Node::Dir(dir)), true) if dir.cached.is_empty() => {}
                 (Some(Node::Dir(_)), true) => return Err(ErrorKind::DirectoryNotEmpty.into()),
@@ -388,8 +389,7 @@ impl Names {
 
     /// Size of all files that have a name.
     pub(super) fn used_bytes(&self) -> u64 {
-        let lens =
-            self.walk().into_iter().filter_map(|(_, ino)| Some(self.contents(ino).ok()?.cached().len()));
+        let lens = self.walk().into_iter().filter_map(|(_, ino)| Some(self.contents(ino).ok()?.disk_bytes()));
         lens.fold(0, u64::saturating_add)
     }
 }

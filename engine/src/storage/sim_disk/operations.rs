@@ -82,12 +82,19 @@ impl Storage for SimDisk {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let mut state = self.state();
         state.attempt(Operation::FreeBytes, dir)?;
-        Ok(state.free_bytes)
+        Ok(state.free_bytes.saturating_sub(state.preallocated.values().sum()))
+    }
+
+    fn preallocates(&self, _dir: &Path) -> bool {
+        !self.state().preallocated.is_empty()
     }
 
     /// No fault affects this operation, because callers treat an error as a missing answer.
     fn facts(&self, path: &Path) -> io::Result<FileFacts> {
-        self.state().names.facts(path)
+        let state = self.state();
+        let facts = state.names.facts(path)?;
+        let preallocated = state.preallocated.get(path).copied().unwrap_or(0);
+        Ok(FileFacts { disk_bytes: facts.disk_bytes + preallocated, ..facts })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirectoryLock>> {

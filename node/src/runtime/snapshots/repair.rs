@@ -28,7 +28,7 @@ use tidelog_engine::replica::{EntryId, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
-use super::{FETCH_PAUSE, Open, SnapshotManager, locked, logs_named, remove_deleted};
+use super::{FETCH_PAUSE, Open, Purpose, SnapshotManager, locked, logs_named, remove_deleted};
 use crate::runtime::replicas::error::ReplicaError;
 
 /// A repair logs at most this many of its ranges.
@@ -107,7 +107,7 @@ impl SnapshotManager {
             Arc::clone(&fetch.staging_lock)
         };
         let _guard = staging_lock.lock().await;
-        let staged = self.fetch_all(offer, damaged.clone()).await;
+        let staged = self.fetch_all(offer, &Purpose::Repair(damaged.clone())).await;
         if self.is_wanted(&offer) {
             self.release_fetch(group);
         }

@@ -37,7 +37,7 @@ use tidelog_consensus::core::{
     CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
 };
 use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, protect_references};
-use tidelog_consensus::votes::{Vote, Votes, VotesFound};
+use tidelog_consensus::votes::{Vote, Votes, VotesError, VotesFound};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::seeded;
@@ -111,7 +111,8 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     directory::prepare(config, &mut notes)?;
     let (engine, raft_log) = open(config, &mut notes)?;
     let identity = engine.identity();
-    let (mut votes, found) = Votes::open(engine.storage().as_ref(), &config.data_dir)?;
+    let open_votes = || Votes::open(engine.storage().as_ref(), &config.data_dir);
+    let (mut votes, found) = engine.with_reserve(open_votes, lacks_space)?;
     notes.extend(found.damage.iter().map(ToString::to_string));
     let founding = begin_cluster(&engine, raft_log.as_ref(), &found, config)?;
     let groups = groups(&engine, raft_log.as_ref())?;
@@ -162,6 +163,11 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     }
     let found = found.votes;
     Ok(Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding })
+}
+
+/// Opening the votes writes them again. On btrfs, that needs free space.
+fn lacks_space(error: &VotesError) -> bool {
+    matches!(error, VotesError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull)
 }
 
 /// Halts the replicas that would start, now or after their repair.

@@ -171,6 +171,10 @@ impl File for ScannedFile {
         self.file.truncate(len)
     }
 
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        self.file.punch_hole(range)
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.file.sync()
     }

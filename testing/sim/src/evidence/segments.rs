@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tidelog_engine::segment::parse_file_name;
-use tidelog_engine::storage::read_whole;
+use tidelog_engine::storage::{Storage as _, read_whole};
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
 
 use crate::coverage::Seen;
@@ -85,7 +85,7 @@ impl World {
 
     /// The segment files of the open logs of a node, except those that end before the start of
     /// their log. No checkpoint syncs such a file any more, so a crash may leave any part of it
-    /// until it is deleted.
+    /// until it is deleted. Also leaves out files with a hole in place of obsolete records.
     pub(crate) fn segment_files(&self, node: NodeId) -> Vec<(LogId, Offset, PathBuf)> {
         let Some(state) = self.nodes.get(&node) else { return Vec::new() };
         let Some(handle) = state.handle() else { return Vec::new() };
@@ -100,7 +100,8 @@ impl World {
             let reader = handle.reader(log);
             reader.is_some_and(|reader| next_of(log, base).unwrap_or(reader.end()) > reader.start())
         };
-        let kept = files.iter().filter(|((log, base), _)| is_kept(*log, *base));
+        let has_hole = |path: &Path| state.disk.facts(path).is_ok_and(|facts| facts.disk_bytes < facts.len);
+        let kept = files.iter().filter(|((log, base), path)| is_kept(*log, *base) && !has_hole(path));
         kept.map(|((log, base), path)| (*log, *base, path.clone())).collect()
     }
 }

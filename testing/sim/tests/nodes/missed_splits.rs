@@ -94,30 +94,71 @@ fn such_a_voter_also_keeps_them_if_its_start_could_not_read_the_checkpoints() {
 fn return_with_entry(restart: impl AsyncFnOnce(&mut Cluster, GroupId, GroupId)) {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (parent, plan, mut written) = begin(cluster).await;
-        // Node 2 stores the entry, and does not learn that it is committed. Its answer is lost, so no heartbeat will tell it.
-        cluster.links.cut(NodeId(2), NodeId(1));
-        for node in &cluster.nodes[..2] {
-            cluster.processes.hang(node.running.as_ref().unwrap().process.number, "log-writer", 200_000);
-        }
-        let last = |cluster: &Cluster| {
-            cluster.nodes[2].raft_log().unwrap().load(parent).unwrap().span.map(|span| span.last)
-        };
-        let (before, leader) = (last(cluster), cluster.node(1));
-        cluster.test.spawn(Box::pin(async move {
-            leader.submit(parent, Command::Split(plan), TIMEOUT).await.unwrap();
-        }));
-        cluster.wait("node 2 has the entry", |cluster| last(cluster) > before).await;
-        cluster.kill(2);
-        cluster.links.join();
+        kill_with_entry(cluster, parent, plan).await;
         cluster.append_next(&mut written).await;
         restart(cluster, parent, written.group).await;
-        let has_child = cluster.nodes[2]
-            .checkpoints(true)
-            .get(&written.group)
-            .is_some_and(|first| !first.members.voters.is_empty());
-        assert!(has_child, "node 2 needs a snapshot to get its own records back");
-        cluster.nodes[2].disk.clear_faults();
-        cluster.wait_for_values(&written).await;
+        expect_child(cluster, &written).await;
+    });
+}
+
+/// Node 2 stores the entry of the split, and does not learn that it is committed.
+async fn kill_with_entry(cluster: &mut Cluster, parent: GroupId, plan: SplitPlan) {
+    // Its answer is lost, so no heartbeat will tell it.
+    cluster.links.cut(NodeId(2), NodeId(1));
+    for node in &cluster.nodes[..2] {
+        cluster.processes.hang(node.running.as_ref().unwrap().process.number, "log-writer", 200_000);
+    }
+    let last = |cluster: &Cluster| {
+        cluster.nodes[2].raft_log().unwrap().load(parent).unwrap().span.map(|span| span.last)
+    };
+    let (before, leader) = (last(cluster), cluster.node(1));
+    cluster.test.spawn(Box::pin(async move {
+        leader.submit(parent, Command::Split(plan), TIMEOUT).await.unwrap();
+    }));
+    cluster.wait("node 2 has the entry", |cluster| last(cluster) > before).await;
+    cluster.kill(2);
+    cluster.links.join();
+}
+
+/// Node 2 has made the first checkpoint of the child itself, and then gets all its records.
+async fn expect_child(cluster: &Cluster, written: &Written) {
+    let has_child = cluster.nodes[2]
+        .checkpoints(true)
+        .get(&written.group)
+        .is_some_and(|first| !first.members.voters.is_empty());
+    assert!(has_child, "node 2 needs a snapshot to get its own records back");
+    cluster.nodes[2].disk.clear_faults();
+    cluster.wait_for_values(written).await;
+}
+
+/// The snapshot lacks the log of the child, as it lacks a deleted one. And the replica applies the split without its old records.
+#[test]
+fn a_voter_that_drops_obsolete_records_of_the_parent_keeps_those_of_the_child() {
+    let mut cluster = Cluster::new(1).with_ordered_messages();
+    cluster.prepare_small_disks();
+    cluster.play(async |cluster| {
+        let (parent, plan, mut written) = begin(cluster).await;
+        let history = cluster.create_log_in(parent).await;
+        // Enough for a hole.
+        while written.end < 100 {
+            cluster.append(parent, written.log, written.end).await;
+            written.end += 1;
+        }
+        cluster.fill(parent, history).await;
+        cluster.settle(parent).await;
+        kill_with_entry(cluster, parent, plan).await;
+        cluster.append_next(&mut written).await;
+        cluster.replace_records(parent, history).await;
+
+        refuse(&cluster.nodes[2], Operation::Create, "staging", written.group);
+        cluster.start_without_links(history).await;
+        cluster.nodes[2].disk.set_free_bytes(100 << 10);
+        cluster.links.join();
+        cluster.wait("node 2 has the snapshot", |cluster| cluster.has_caught_up(history)).await;
+
+        let moved = cluster.node(2).reader(written.log).expect("the child runs");
+        assert_eq!(moved.verify(Offset::ZERO, u64::MAX).unwrap().bad, []);
+        expect_child(cluster, &written).await;
     });
 }
 

@@ -120,6 +120,10 @@ impl File for WatchedFile {
         during("truncate a file", || self.0.truncate(len))
     }
 
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        during("punch a hole", || self.0.punch_hole(range))
+    }
+
     fn sync(&self) -> io::Result<()> {
         during("sync a file", || self.0.sync())
     }
