@@ -10,6 +10,8 @@
 //!   that file: the kernel may have marked the pages clean.
 //! - Such pages stay readable, also for the next process, and no sync writes them. So a process
 //!   calls [`write_again`] before it syncs bytes that it has not written itself.
+//! - A bad block makes at least 4 KiB unreadable. A write or a truncation that keeps a part of it fails too.
+//! - On a full disk, overwrites and new names may fail. A removed file keeps its space until it is closed.
 //!
 //! Not here: which files exist and what they contain.
 

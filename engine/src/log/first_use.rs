@@ -11,9 +11,9 @@
 //!    segment, with a few small reads, once.
 //! 2. If anything does not match, recovery examines the segment, with the same table and the same
 //!    code. It rewrites a missing footer from the frames, moves a segment of another log to
-//!    quarantine, and marks damage as a range. The findings are added to the recovery report. One
-//!    thread at a time repairs. Users of other segments do not wait. A replica then repairs a damaged
-//!    header (`super::headers`).
+//!    quarantine, marks damage as a range, and notes unreadable frames as refusals. The findings are
+//!    added to the recovery report. One thread at a time repairs. Users of other segments do not wait.
+//!    A replica then repairs a damaged header (`super::headers`).
 //! 3. A segment may be unusable now: the disk returns read errors, or another cluster or a newer
 //!    release wrote it. The read fails, nothing is changed, and the next use checks the segment
 //!    again.
@@ -168,6 +168,7 @@ impl LogShared {
         for range in &report.damage {
             self.mark_damaged(range.clone());
         }
+        self.note_unread(&report.unread);
         if report.unread.contains(&(segment.base..near.next)) {
             let said = report.findings.iter().find_map(|finding| finding.error.clone());
             let source = io::Error::other(said.unwrap_or_default());

@@ -14,6 +14,9 @@
 //! leaves a header that is right or still damaged. In the last case the first offset of the segment counts
 //! as damage of the file, and all records stay readable.
 //!
+//! An unreadable header shares its block with the first frame. So the first offset counts as refused, and the node
+//! fetches the segment as for any unreadable record.
+//!
 //! Not here: index and footer (`super::first_use`), and embedded logs (`crate::offline`).
 
 use std::io;
@@ -31,6 +34,7 @@ use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::segment::state::SegmentState;
 use crate::segment::walk::{Depth, Expected, Step, Walk};
 use crate::segment::{LogTag, read_header};
+use crate::storage::io_errors::is_refusal;
 use crate::storage::salvage::Salvage;
 use crate::storage::{File, OpenMode, Position};
 
@@ -51,6 +55,13 @@ impl LogShared {
     /// Whether `header` names this segment.
     pub(super) fn is_header_of(&self, segment: &Segment, header: &SegmentHeader) -> bool {
         (header.cluster, header.log, header.base) == (self.core.identity.cluster, self.id, segment.base)
+    }
+
+    /// Notes the first offset of a segment as refused, if the disk has refused its header with this `error`.
+    pub(super) fn note_unread_header(&self, base: Offset, error: &io::Error) {
+        if is_refusal(error) {
+            self.refusals.note(base..base.plus(1));
+        }
     }
 
     /// Verifies the header of a segment, also of the active one, and repairs it or marks it as damaged.
@@ -87,7 +98,7 @@ impl LogShared {
         false
     }
 
-    /// Opens the file of a segment if its header is readable and wrong.
+    /// Opens the file of a segment if its header is readable and wrong. Notes an unreadable one as refused.
     fn open_damaged(&self, segment: &Segment) -> Option<DamagedFile> {
         let (end, end_position) = {
             let facts = segment.facts();
@@ -101,7 +112,8 @@ impl LogShared {
         }
         let file = self.core.storage.open(&segment.path(), OpenMode::ReadWrite).ok()?;
         let mut stored = [0; SEGMENT_HEADER_BYTES];
-        file.read_at(Position::ZERO, &mut stored).ok()?;
+        let read = file.read_at(Position::ZERO, &mut stored);
+        read.inspect_err(|error| self.note_unread_header(segment.base, error)).ok()?;
         if SegmentHeader::decode(&stored).is_ok_and(|header| self.is_header_of(segment, &header)) {
             return None;
         }

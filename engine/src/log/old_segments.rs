@@ -214,7 +214,8 @@ impl OldSegments {
         if known.begun.is_none() {
             let path = reader.shared.path.join(segment::file_name(base));
             let file = reader.shared.core.storage.open(&path, OpenMode::Read).ok()?;
-            let header = segment::read_header(file.as_ref()).ok()??;
+            let header = segment::read_header(file.as_ref());
+            let header = header.inspect_err(|error| reader.shared.note_unread_header(base, error)).ok()??;
             let is_right = header.log == reader.log() && header.base == base;
             known.begun = is_right.then_some(header.append_time);
         }

@@ -71,6 +71,7 @@ impl DataDirectory {
             transactions: Default::default(),
         };
         let shared = Arc::new(LogShared::new(Arc::clone(&self.core), log, view, recovered.damage));
+        shared.note_unread(&recovered.report.unread);
         if recovered.report.read_only.is_some() {
             shared.fence();
         }

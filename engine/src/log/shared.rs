@@ -289,6 +289,11 @@ impl LogShared {
         }
     }
 
+    /// Notes the ranges that recovery could not read, so that the node repairs them even if no client asks for them.
+    pub(crate) fn note_unread(&self, ranges: &[Range<Offset>]) {
+        ranges.iter().for_each(|range| self.refusals.note(range.clone()));
+    }
+
     /// Marks a hole as damaged. If its bytes were unreadable, `said` has the disk error, and the
     /// hole is only logged: the error may be temporary, but the mark would be permanent.
     pub(crate) fn mark_hole(&self, hole: &Hole, said: Option<&str>) {

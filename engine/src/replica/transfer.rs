@@ -30,6 +30,7 @@ use crate::segment::summary::Summary;
 use crate::segment::walk::{Expected, Step};
 use crate::segment::{self, LogTag};
 use crate::storage::io_errors::if_there;
+use crate::storage::salvage::Salvage;
 use crate::storage::{File, OpenMode, Position};
 
 /// One file of a log in a manifest.
@@ -129,8 +130,8 @@ impl Engine {
         })
     }
 
-    /// The sealed segment `base` of a log, and its open file. `None` if it has no valid index and footer.
-    /// The file does not change while it is pinned: see [`Engine::pin_existing`].
+    /// The sealed segment `base` of a log, and its open file. `None` if its header, index or footer is invalid
+    /// or unreadable. The file does not change while it is pinned: see [`Engine::pin_existing`].
     ///
     /// # Errors
     /// [`LogError::Io`], also if the file does not exist.
@@ -170,11 +171,11 @@ impl Engine {
 
     fn sealed_file(&self, log: LogId, base: Offset) -> Result<Option<SegmentFile>, LogError> {
         let path = self.segment_path(log, base);
-        let file = self.open_read(&path)?;
+        let file = Salvage::new(self.open_read(&path)?);
         let io = |source| failed(&path, "read", source);
-        let header = segment::read_header(file.as_ref()).map_err(io)?;
+        let header = segment::read_header(&file).map_err(io)?;
         let tag = LogTag::of(self.core.identity.cluster, log);
-        let sealed = load_sealed(file.as_ref(), tag).map_err(io)?;
+        let sealed = load_sealed(&file, tag).map_err(io)?;
         let (Some(header), Ok((footer, _))) = (header, sealed) else { return Ok(None) };
         Ok(Some(SegmentFile {
             log,

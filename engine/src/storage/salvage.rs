@@ -11,7 +11,7 @@
 use std::io;
 use std::ops::Range;
 
-use tidelog_wire::lengths::wide;
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::io_errors::is_refusal;
 use super::{File, Position};
@@ -19,7 +19,7 @@ use crate::locks::{Arc, Mutex, locked};
 
 /// Unit in which a failed read is repeated: the smallest block that a device reports as readable or
 /// not.
-pub(super) const BLOCK: u64 = 4 << 10;
+pub(crate) const BLOCK: u64 = 4 << 10;
 
 /// Limit of recorded ranges per file. Beyond it, the last range is extended to cover new ones.
 const RANGES_MAX: usize = 1_024;
@@ -53,12 +53,29 @@ impl Salvage {
         locked(&self.refused).ranges.clone()
     }
 
+    /// Writes the pattern over each unreadable block that lies completely in `range`, so that parts of it can be written.
+    /// The caller must be able to do without these blocks. The file keeps its length.
+    ///
+    /// # Errors
+    /// Those of the file operations used.
+    pub fn overwrite_refused(&self, range: Range<u64>) -> io::Result<()> {
+        let len = self.file.len()?;
+        let end = if range.end < len { range.end / BLOCK } else { len.div_ceil(BLOCK) };
+        for start in (range.start.div_ceil(BLOCK)..end).map(|block| block * BLOCK) {
+            let readable = self.file.read(Position(start), narrow(BLOCK.min(len - start)));
+            if readable.is_err_and(|error| is_refusal(&error)) {
+                self.file.write_at(Position(start), &[&vec![PATTERN; narrow(BLOCK)]])?;
+            }
+        }
+        if self.file.len()? > len { self.file.truncate(len) } else { Ok(()) }
+    }
+
     fn read_in_blocks(&self, position: Position, buf: &mut [u8]) {
         let mut at = position.get();
         let mut rest = buf;
         while !rest.is_empty() {
             let step = (BLOCK - at % BLOCK).min(wide(rest.len()));
-            let (block, behind) = rest.split_at_mut(tidelog_wire::lengths::narrow(step));
+            let (block, behind) = rest.split_at_mut(narrow(step));
             if let Err(error) = self.file.read_at(Position(at), block) {
                 block.fill(PATTERN);
                 locked(&self.refused).add(at..at + step, error.to_string());

@@ -10,6 +10,8 @@
 //! The result depends only on the seed and the order of calls. The same calls produce the same
 //! bytes and the same [`SimDisk::trace`].
 //!
+//! `tidelog-disk-contracts` checks the same behavior here and on real file systems.
+//!
 //! Not here: time. Operations take none. A simulator of slow disks adds its own delays.
 
 mod chance;
@@ -26,6 +28,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use tidelog_wire::lengths::{narrow, wide};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 pub use chance::Decision;
@@ -36,6 +39,7 @@ use crate::locks::{Arc, Mutex, MutexGuard, locked};
 use chance::Chance;
 use contents::Style;
 use fault::{Faults, Struck};
+use image::PAGE;
 use names::{Ino, Names};
 
 /// Free bytes of a new disk.
@@ -73,12 +77,16 @@ struct State {
     /// Incremented at each crash. Handles of earlier sessions fail.
     session: u64,
     open: BTreeMap<Ino, u32>,
+    /// The space of the open files that have no name any more.
+    unlinked: BTreeMap<Ino, u64>,
     locks: BTreeMap<PathBuf, u64>,
     next_lock: u64,
     faults: Faults,
     free_bytes: u64,
     /// Space behind the end of files. The disk reports it as used, but any write can take it.
     preallocated: BTreeMap<PathBuf, u64>,
+    copies_on_write: bool,
+    is_read_only: bool,
     chance: Chance,
     changes: u64,
     written_bytes: u64,
@@ -94,11 +102,14 @@ impl SimDisk {
             names: Names::new(),
             session: 0,
             open: BTreeMap::new(),
+            unlinked: BTreeMap::new(),
             locks: BTreeMap::new(),
             next_lock: 0,
             faults: Faults::default(),
             free_bytes: FREE_BYTES_DEFAULT,
             preallocated: BTreeMap::new(),
+            copies_on_write: false,
+            is_read_only: false,
             chance: Chance::new(seed),
             changes: 0,
             written_bytes: 0,
@@ -123,9 +134,7 @@ impl SimDisk {
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut state = self.state().clone();
-        state.session = state.session.saturating_add(1);
-        state.open.clear();
-        state.locks.clear();
+        state.close_all();
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -178,7 +187,8 @@ impl SimDisk {
         self.state().faults.clear();
     }
 
-    /// Sets the free space. A write that needs more fails with `StorageFull`.
+    /// Sets the free space. A write that needs more fails with `StorageFull`, after the pages that fit. A removed file
+    /// keeps its space until it is closed.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.state().free_bytes = bytes;
     }
@@ -186,6 +196,16 @@ impl SimDisk {
     /// Reports so many free bytes as used by this file, until the next crash. XFS does that for growing files.
     pub fn preallocate(&self, path: &Path, bytes: u64) {
         self.state().preallocated.insert(path.to_path_buf(), bytes);
+    }
+
+    /// Lets overwrites and new names need free space too, as on btrfs.
+    pub fn set_copy_on_write(&self, copies_on_write: bool) {
+        self.state().copies_on_write = copies_on_write;
+    }
+
+    /// Mounts the file system read-only, or writable again. A crash does not change that.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.state().is_read_only = is_read_only;
     }
 
     /// Number of operations so far that could change the state after a crash.
@@ -226,7 +246,8 @@ impl SimDisk {
         }
     }
 
-    /// Makes a range of a file unreadable (EIO) until it is written again.
+    /// Makes the blocks of 4 KiB that have these bytes of a file unreadable (EIO). Only a write of a whole block heals it.
+    /// A write or a truncation that would keep a part of it fails.
     ///
     /// # Errors
     /// `NotFound` if there is no such file.
@@ -318,11 +339,18 @@ impl SimDisk {
 }
 
 impl State {
-    /// Ends the session of the process: its handles and locks become invalid.
-    fn end_session(&mut self) {
+    /// Makes all handles and locks invalid.
+    fn close_all(&mut self) {
         self.session = self.session.saturating_add(1);
         self.open.clear();
         self.locks.clear();
+        let freed = std::mem::take(&mut self.unlinked).into_values().sum();
+        self.give_back(freed);
+    }
+
+    /// Ends the session of the process, and its faults.
+    fn end_session(&mut self) {
+        self.close_all();
         self.preallocated.clear();
         self.faults.clear();
         self.stop_at = None;
@@ -353,6 +381,10 @@ impl State {
         self.trace = xxh3_64_with_seed(name.as_bytes(), self.trace ^ detail);
         self.trace = xxh3_64_with_seed(&[operation.tag()], self.trace);
         self.faults.note(operation, path);
+        let is_sync = matches!(operation, Operation::Sync | Operation::SyncDir);
+        if self.is_read_only && operation.changes() && !is_sync {
+            return Err(Failure::ReadOnly.error());
+        }
         Ok(self.faults.strike(operation, path))
     }
 
@@ -374,6 +406,19 @@ impl State {
 
     fn give_back(&mut self, bytes: u64) {
         self.free_bytes = self.free_bytes.saturating_add(bytes);
+    }
+
+    /// Frees the `bytes` of a file that has lost its name, if there is one.
+    fn free_when_closed(&mut self, file: Option<Ino>, bytes: u64) {
+        match file.filter(|ino| self.open.contains_key(ino)) {
+            Some(ino) => *self.unlinked.entry(ino).or_default() += bytes,
+            None => self.give_back(bytes),
+        }
+    }
+
+    fn need_space_for_name(&self, path: &Path) -> io::Result<()> {
+        let is_refused = self.copies_on_write && self.free_bytes == 0 && self.names.find(path).is_err();
+        if is_refused { Err(Failure::NoSpace.error()) } else { Ok(()) }
     }
 
     /// Random number of bytes written by a failing write of `len` bytes.
@@ -398,13 +443,31 @@ impl State {
         Ok(())
     }
 
-    fn write(&mut self, ino: Ino, position: u64, bytes: &[u8]) -> io::Result<()> {
-        self.reserve_space(ino, position, bytes)?;
-        if !bytes.is_empty() {
-            self.names.contents_mut(ino)?.write(position, bytes);
-            self.written_bytes += tidelog_wire::lengths::wide(bytes.len());
+    /// The first of the `bytes` at `position` for which the disk has space: all, or those up to the end of a page.
+    fn fitting<'a>(&self, ino: Ino, position: u64, bytes: &'a [u8]) -> io::Result<&'a [u8]> {
+        let len = self.names.contents(ino)?.cached().len();
+        let needs_space_from = if self.copies_on_write { len.min(position) } else { len };
+        let limit = needs_space_from.saturating_add(self.free_bytes);
+        if position.saturating_add(wide(bytes.len())) <= limit {
+            return Ok(bytes);
         }
-        Ok(())
+        let count = (limit - limit % PAGE).saturating_sub(position);
+        Ok(bytes.get(..narrow(count)).unwrap_or(bytes))
+    }
+
+    fn write(&mut self, ino: Ino, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let fitting = self.fitting(ino, position, bytes)?;
+        if !fitting.is_empty() {
+            let contents = self.names.contents(ino)?;
+            let end = position.saturating_add(wide(fitting.len()));
+            if contents.splits_bad_page(position) || contents.splits_bad_page(end) {
+                return Err(Failure::Io.error());
+            }
+            self.reserve_space(ino, position, fitting)?;
+            self.names.contents_mut(ino)?.write(position, fitting);
+            self.written_bytes += wide(fitting.len());
+        }
+        if fitting.len() < bytes.len() { Err(Failure::NoSpace.error()) } else { Ok(()) }
     }
 }
 

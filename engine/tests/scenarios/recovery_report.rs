@@ -201,7 +201,8 @@ impl Accident {
                 let Some(path) = path(*file) else { return };
                 let file = open(&path);
                 let len = file.len().unwrap();
-                file.truncate(len.min(*keep)).unwrap();
+                // A cut inside a bad block fails.
+                drop(file.truncate(len.min(*keep)));
             }
             Self::Spoil { file, at } => {
                 let Some(path) = path(*file) else { return };
@@ -211,7 +212,8 @@ impl Accident {
                 let Some(path) = path(*file) else { return };
                 let file = open(&path);
                 let len = file.len().unwrap();
-                file.write_at(Position(len), &[bytes]).unwrap();
+                // So does a write there.
+                drop(file.write_at(Position(len), &[bytes]));
             }
             Self::Remove { file } => {
                 let Some(path) = path(*file) else { return };

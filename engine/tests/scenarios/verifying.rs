@@ -2,13 +2,14 @@
 //! one.
 
 use tidelog_engine::log::{BadRange, LogReader};
+use tidelog_engine::replica::LogConfig;
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimDisk};
 use tidelog_wire::ids::Offset;
 
 use crate::world::{
-    GROUP, LOG, append, empty_replica, engine, formatted, log_files, make_checkpoint, open, read_file,
-    replica_with, segment_path,
+    CONFIG, GROUP, LOG, append, empty_replica, engine, formatted, log_files, make_checkpoint, open,
+    read_file, replica_with, segment_path,
 };
 
 /// Verifies the log in small pieces. Returns the bad ranges and the number of pieces.
@@ -94,6 +95,43 @@ fn a_damaged_footer_is_written_again_while_the_log_is_used() {
     let whole = read_file(&disk, &segment_path(0));
     let last = u64::try_from(whole.len()).unwrap() - 1;
     disk.flip_bit(&segment_path(0), Position(last), 1).unwrap();
+    assert_eq!(verify(&writer.reader(), 1 << 20).0, []);
+    assert!(read_file(&disk, &segment_path(0)) == whole, "the same bytes as before");
+}
+
+/// Regression: the archive got a read error for such a segment again and again, and the node learned nothing of it.
+#[test]
+fn a_sealed_segment_with_a_bad_block_at_an_end_is_noted_for_a_repair() {
+    let (disk, engine, writer) = replica_with(6, 1..=40);
+    make_checkpoint(&engine, 40, &writer);
+    disk.spoil(&segment_path(0), 0..1).unwrap();
+
+    assert!(engine.sealed_segment(LOG, Offset(0)).unwrap().is_none());
+    let _may_be_repaired = engine.inspect_again(LOG, Offset(0));
+
+    assert_eq!(writer.reader().refusals().first().map(|range| range.start), Some(Offset(0)));
+    assert_eq!(writer.damage(), []);
+}
+
+/// Regression: a bad block that had only index and footer was never repaired. Each read of the segment's first record
+/// ended the refusal, and the footer could not be written over a part of the block.
+#[test]
+fn an_unreadable_footer_is_written_again_if_all_frames_are_readable() {
+    let ends_with_block_of_seal = |entries: u64| {
+        let disk = formatted(6);
+        let engine = engine(&disk);
+        let config = LogConfig { segment_bytes: entries * 200, ..CONFIG };
+        let (mut writer, _) = engine.open_log(LOG, config, None).unwrap();
+        append(&mut writer, 1..=2 * entries);
+        make_checkpoint(&engine, 2 * entries, &writer);
+        let whole = read_file(&disk, &segment_path(0));
+        // The footer has the position of the index at its byte 48.
+        let frames_end = u64::from_le_bytes(whole[whole.len() - 16..][..8].try_into().unwrap());
+        let last = u64::try_from(whole.len()).unwrap() - 1;
+        (frames_end <= last - last % 4_096).then_some((disk, engine, writer, whole, last))
+    };
+    let (disk, _engine, writer, whole, last) = (21..400).find_map(ends_with_block_of_seal).unwrap();
+    disk.spoil(&segment_path(0), last..last + 1).unwrap();
     assert_eq!(verify(&writer.reader(), 1 << 20).0, []);
     assert!(read_file(&disk, &segment_path(0)) == whole, "the same bytes as before");
 }

@@ -62,6 +62,7 @@ counted! {
     MajorityDamaged "fault.majority_damaged" "A majority of a group lost its raft logs at once.",
     CheckpointsLost "operator.checkpoints_lost" "The checkpoints of one replica were lost.",
     SegmentDamaged "operator.segment_damaged" "A segment was damaged.",
+    BlockUnreadable "operator.block_unreadable" "A block of a segment became unreadable.",
     DamageScrubbed "scrub.damage_found" "A scrub has found damage.",
     FailedRemoved "operator.failed_node_removed" "A failed machine was removed for good.",
     FoundingDisturbed "fault.during_founding" "A node crashed or a link was cut while nodes founded their cluster.",

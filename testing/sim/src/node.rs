@@ -490,15 +490,16 @@ impl SimNode {
             && reader.is_some_and(|reader| reader.segment_end(base) <= reader.start())
     }
 
-    /// Whether the disk still has a changed byte of a segment. The node has not read it for this.
+    /// Whether the disk still has a changed or unreadable byte of a segment. The node has not read it for this.
     #[must_use]
     pub fn is_damaged(&self, log: LogId, base: Offset) -> bool {
         let Some(changed) = self.damaged_files.get(&(log, base)) else { return false };
         let dir = PathBuf::from(DATA).join("logs").join(log.generation.to_string());
         let path = dir.join(log.partition.to_string()).join(file_name(base));
         let Ok(file) = self.disk.storage().open(&path, OpenMode::Read) else { return false };
-        changed.iter().any(|(position, value)| {
-            file.read(Position(*position), 1).is_ok_and(|found| found.first() == Some(value))
+        changed.iter().any(|(position, value)| match file.read(Position(*position), 1) {
+            Ok(found) => found.first() == Some(value),
+            Err(error) => error.raw_os_error().is_some(),
         })
     }
 

@@ -6,7 +6,7 @@
 //! 2. After the first batch of each segment, its header is verified. A replica rewrites a damaged one,
 //!    or marks it (`crate::log::headers`).
 //! 3. After the last batch of a sealed segment, its index and footer are verified too. If they are
-//!    invalid, the segment is examined as on its first use: recovery rewrites them from the frames
+//!    invalid or unreadable, the segment is examined as on its first use: recovery rewrites them from the frames
 //!    (`crate::log::first_use`).
 //!
 //! The caller decides how much to read at a time and may pause between two pieces. No lock is held
@@ -53,6 +53,8 @@ pub struct Verified {
     pub contents: u64,
     /// Ranges that cannot be read on this node, in rising order.
     pub bad: Vec<BadRange>,
+    /// Number of offsets that were not verified, because this node has dropped them as obsolete. They are not in `bad`.
+    pub dropped_offsets: u64,
 }
 
 /// An offset range that cannot be read on this node.
@@ -119,7 +121,11 @@ impl LogReader {
                 Err(error) => {
                     spent += wide(READ_BYTES);
                     piece.next = self.behind(at, &error);
-                    if !matches!(error, ReadError::Damaged { .. }) {
+                    if matches!(error, ReadError::Damaged { .. }) {
+                        let needed =
+                            self.shared.core.retention.without_obsolete(self.shared.id, at..piece.next);
+                        piece.dropped_offsets += needed.start.get().saturating_sub(at.get());
+                    } else {
                         let refused = Some(error.to_string());
                         self.shared.refusals.note(at..piece.next);
                         piece.bad.push(BadRange { offsets: at..piece.next, refused });
@@ -173,8 +179,17 @@ impl LogReader {
             Ok(false) => {
                 self.shared.inspect_again(segment.base).err().and_then(|error| refused(error.to_string()))
             }
+            Err(_) if self.replace_unreadable_seal(&segment, end) => None,
             Err(error) => refused(error.to_string()),
         }
+    }
+
+    /// Tries to write the index and the footer of a segment that ends at `end` again. Returns whether they are valid now.
+    fn replace_unreadable_seal(&self, segment: &Segment, end: Offset) -> bool {
+        let lacks_frames = self.refusals().iter().any(|range| (segment.base..end).contains(&range.start));
+        !lacks_frames
+            && self.shared.inspect_again(segment.base).is_ok()
+            && self.ends_hold(segment).unwrap_or(false)
     }
 
     /// Whether header, index and footer of a sealed segment are valid.
@@ -195,6 +210,15 @@ impl LogReader {
 }
 
 impl LogWriter {
+    /// Verifies the batch at `offset`, and the header if a segment begins there. Damage and refusals are then known as
+    /// after a scrub.
+    pub(in crate::log) fn report_damage_at(&self, offset: Offset) {
+        let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended, cipher: None };
+        if let Err(error) = reader.verify_below(offset.plus(1), offset, 1) {
+            tracing::debug!(log = %self.shared.id, %offset, %error, "the log no longer has this offset");
+        }
+    }
+
     /// Marks the ranges that a checkpoint lists as damaged, except for those that can be read now.
     /// They may have been repaired meanwhile. Also marks a header again that is still damaged.
     pub fn restore_damage(&self, ranges: &[Range<Offset>]) {

@@ -22,7 +22,9 @@ use crate::log::writing::writer::Active;
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::state::SegmentState;
 use crate::segment::walk::Expected;
-use crate::storage::Position;
+use crate::storage::io_errors::is_full;
+use crate::storage::salvage::BLOCK;
+use crate::storage::{File as _, Position};
 
 /// Opens the files of a log with the checkpoint state `state`.
 pub(crate) fn recover_under_consensus(
@@ -54,10 +56,13 @@ impl Recovery<'_> {
             let listed = rest.next_if(here);
             let examined = listed.as_ref().map(|listed| self.examine(listed)).transpose()?;
             match examined {
+                Some(Examined::Found(found)) if self.ends_in_bad_block(&found, state.active_position)? => {
+                    self.leave_unread(state, Offset(state.end.get().saturating_sub(1)));
+                }
                 Some(Examined::Found(found)) => {
                     (active, going) = self.take_active(&found, state)?;
                 }
-                Some(Examined::Unread) => self.leave_unread(state),
+                Some(Examined::Unread) => self.leave_unread(state, state.active_base),
                 Some(Examined::Gone) | None => {
                     let path = missing_path(&self.core.log_dir(self.id), state.active_base);
                     self.lost(&path, state.active_base, state.end);
@@ -113,10 +118,33 @@ impl Recovery<'_> {
         }
     }
 
-    /// The segment that was active at the checkpoint cannot be read. It is not changed, and the
+    /// Whether the checkpointed frames of the active segment end inside a bad block, where the file can neither be cut nor
+    /// continued. A read error alone does not show that, so this tries to write a byte that recovery would cut anyway.
+    fn ends_in_bad_block(&mut self, found: &OwnSegment, mark: Position) -> Result<bool, LogError> {
+        let io = |action| move |source| failed(&found.path, action, source);
+        if found.len < mark.get() || mark.get().is_multiple_of(BLOCK) {
+            return Ok(false);
+        }
+        let last = Position(mark.get() - 1);
+        found.file.read_at(last, &mut [0]).map_err(io("read"))?;
+        let Some(said) = found.file.refused(last.get()..mark.get()) else { return Ok(false) };
+        if self.may_cut(&found.path, found.base, mark).is_err() {
+            return Ok(false);
+        }
+        match found.file.write_at(mark, &[&[0]]) {
+            Ok(()) => found.file.truncate(found.len).map(|()| false).map_err(io("cut to size")),
+            Err(source) if is_full(&source) => Err(failed(&found.path, "write to", source)),
+            Err(_) => {
+                let (place, seen) = (MarkSide::BelowMark, Seen::Unreadable);
+                Ok(self.judge_with(&found.path, last, place, seen, Some(said)) == RecoveryAction::Unread)
+            }
+        }
+    }
+
+    /// The segment that was active at the checkpoint cannot be read from the offset `from` on. It is not changed, and the
     /// next append creates a new file.
-    fn leave_unread(&mut self, state: &LogState) {
-        self.mark_unread(state.active_base, state.end);
+    fn leave_unread(&mut self, state: &LogState, from: Offset) {
+        self.mark_unread(from, state.end);
         let known = SegmentFacts::known(SegmentState::Sealed, state.end, state.active_position, None);
         self.segments.add(state.active_base, known);
     }

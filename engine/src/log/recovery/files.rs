@@ -283,6 +283,10 @@ impl Recovery<'_> {
         self.keep_copy(found, position, found.len, "an index or footer that does not verify")?;
         let bytes = summary.seal_bytes(self.tag);
         let io = |action| move |source| failed(&found.path, action, source);
+        // A write into a part of a bad block would fail.
+        if found.file.refused(position.get()..found.len).is_some() {
+            found.file.truncate(position.get()).map_err(io("cut the unreadable footer of"))?;
+        }
         let write = || found.file.write_at(position, &[&bytes]);
         self.core.reserve.with_reserve(write, is_full).map_err(io("write the footer of"))?;
         found.file.truncate(summary.sealed_len()).map_err(io("cut to size"))?;

@@ -46,8 +46,9 @@ pub fn repair(
     let from = from.map(|from| find(storage, from)).transpose()?;
     let plan = plan(storage, &target, from.as_ref(), progress);
     let mut work = Work { storage, data_dir, now, backups: Vec::new() };
-    for step in &plan.steps {
-        work.step(step)?;
+    for steps in plan.steps.chunk_by(|one, next| one.path == next.path) {
+        work.clear_bad_blocks(steps)?;
+        steps.iter().try_for_each(|step| work.step(step))?;
     }
     drop(held);
     Ok(Repaired { plan, backups: work.backups })
@@ -60,7 +61,41 @@ struct Work<'a> {
     backups: Vec<PathBuf>,
 }
 
+/// The bytes that these steps replace or cut in their file, as ranges that do not touch.
+fn replaced_ranges(steps: &[Step]) -> Vec<Range<u64>> {
+    let replaced = |step: &Step| match &step.action {
+        Action::Header { .. } => Some(0..wide(SEGMENT_HEADER_BYTES)),
+        Action::Fill { bytes, .. } => Some(bytes.clone()),
+        Action::Seal { at, .. } => Some(*at..u64::MAX),
+        Action::CutTail { bytes, .. } => Some(bytes.start..u64::MAX),
+        Action::Quarantine | Action::Rename { .. } | Action::Place { .. } => None,
+    };
+    let mut ranges: Vec<Range<u64>> = steps.iter().map_while(replaced).collect();
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|next, kept| {
+        let touches = next.start <= kept.end;
+        if touches {
+            kept.end = kept.end.max(next.end);
+        }
+        touches
+    });
+    ranges
+}
+
 impl Work<'_> {
+    /// Overwrites the bad blocks that the steps for one file replace completely. Each step may write only a part of such a
+    /// block, and that would fail.
+    fn clear_bad_blocks(&self, steps: &[Step]) -> Result<(), OfflineError> {
+        let Some(Step { path, .. }) = steps.first() else {
+            return Ok(());
+        };
+        for range in replaced_ranges(steps) {
+            let file = Salvage::new(self.open(path)?);
+            file.overwrite_refused(range).map_err(failed(path, "overwrite the bad blocks of"))?;
+        }
+        Ok(())
+    }
+
     fn step(&mut self, step: &Step) -> Result<(), RepairError> {
         let path = step.path.as_path();
         match &step.action {

@@ -8,6 +8,8 @@
 //!
 //! A failed sync loses its changes, but the cache keeps them. If it was the first one for a page, later
 //! writes to that page are lost too, until the cache drops it. That is what ext4 of Linux 6.12 does.
+//!
+//! A bad block is a whole page. A change of a part of it fails, because the kernel must read the rest first.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -32,11 +34,16 @@ impl Unsynced {
     fn pages(&self) -> Range<u64> {
         match self {
             Self::Write { position, bytes } => {
-                position / PAGE..position.saturating_add(wide(bytes.len())).div_ceil(PAGE)
+                pages_of(*position, position.saturating_add(wide(bytes.len())))
             }
             Self::Truncate { len } => len / PAGE..u64::MAX,
         }
     }
+}
+
+/// The numbers of the pages with the bytes `from..to`.
+const fn pages_of(from: u64, to: u64) -> Range<u64> {
+    if from < to { from / PAGE..to.div_ceil(PAGE) } else { 0..0 }
 }
 
 /// What a power cut does to unsynced changes.
@@ -70,8 +77,8 @@ pub(super) struct Contents {
     durable: Image,
     cached: Image,
     unsynced: Vec<Unsynced>,
-    /// Unreadable bytes. Writing them makes them readable again.
-    spoiled: Vec<Range<u64>>,
+    /// The numbers of the unreadable pages. Writing all of a page makes it readable again.
+    spoiled: BTreeSet<u64>,
     /// The numbers of the cached pages whose first sync has failed. The disk keeps zeros for them.
     stuck: BTreeSet<u64>,
     /// The numbers of the pages that were punched out. They take no space.
@@ -114,7 +121,7 @@ impl Contents {
         self.write_lost(position, bytes);
         self.unsynced.push(Unsynced::Write { position, bytes: Arc::from(bytes) });
         let end = position.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
-        self.spoiled.retain(|bad| bad.end <= position || end <= bad.start);
+        self.spoiled.retain(|page| !pages_of(position, end).contains(page));
     }
 
     /// A write that the device reports as done but never performs. Neither a sync nor a crash
@@ -133,14 +140,19 @@ impl Contents {
         }
     }
 
-    /// Makes a range unreadable.
+    /// Makes the pages of a range unreadable, as far as the file reaches.
     pub(super) fn spoil(&mut self, bytes: Range<u64>) {
-        self.spoiled.push(bytes);
+        self.spoiled.extend(pages_of(bytes.start, bytes.end.min(self.cached.len())));
     }
 
     /// Whether a range can be read.
     pub(super) fn is_readable(&self, from: u64, to: u64) -> bool {
-        self.spoiled.iter().all(|bad| bad.end <= from || to <= bad.start)
+        self.spoiled.range(pages_of(from, to)).next().is_none()
+    }
+
+    /// Whether a change that begins or ends at `position` would keep a part of an unreadable page.
+    pub(super) fn splits_bad_page(&self, position: u64) -> bool {
+        !position.is_multiple_of(PAGE) && self.spoiled.contains(&(position / PAGE))
     }
 
     /// Drops the cache. Content without unsynced changes is read from the disk again.
@@ -164,6 +176,7 @@ impl Contents {
         self.cached.truncate(len);
         self.holes.retain(|page| *page < len / PAGE);
         self.stuck.retain(|page| *page < len.div_ceil(PAGE));
+        self.spoiled.retain(|page| *page < len.div_ceil(PAGE));
         self.unsynced.push(Unsynced::Truncate { len });
     }
 

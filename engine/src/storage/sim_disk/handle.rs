@@ -48,6 +48,8 @@ impl Drop for SimFile {
             *count = count.saturating_sub(1);
             if *count == 0 {
                 state.open.remove(&self.ino);
+                let freed = state.unlinked.remove(&self.ino).unwrap_or(0);
+                state.give_back(freed);
             }
         }
     }
@@ -125,7 +127,11 @@ impl File for SimFile {
         if let Some(struck) = state.begin(Operation::Truncate, &self.path, len)? {
             return Err(struck.failure.error());
         }
-        let before = state.names.contents(self.ino)?.cached().len();
+        let contents = state.names.contents(self.ino)?;
+        let before = contents.cached().len();
+        if len != before && contents.splits_bad_page(len) {
+            return Err(Failure::Io.error());
+        }
         let cut_holes = state.names.contents(self.ino)?.hole_bytes(len..before);
         state.grow(before - cut_holes, len)?;
         state.names.contents_mut(self.ino)?.truncate(len);

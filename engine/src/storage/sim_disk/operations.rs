@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SimDisk;
-use super::fault::Operation;
+use super::fault::{Failure, Operation};
 use super::handle::{SimFile, SimLock};
 use crate::locks::Arc;
 use crate::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Storage};
@@ -19,10 +19,14 @@ impl Storage for SimDisk {
                 state.attempt(Operation::Open, path)?;
                 let ino = state.names.find(path)?;
                 state.names.contents(ino)?;
+                if mode == OpenMode::ReadWrite && state.is_read_only {
+                    return Err(Failure::ReadOnly.error());
+                }
                 ino
             }
             OpenMode::CreateNew => {
                 state.attempt(Operation::Create, path)?;
+                state.need_space_for_name(path)?;
                 state.names.create(path)?
             }
         };
@@ -42,6 +46,7 @@ impl Storage for SimDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.attempt(Operation::CreateDir, dir)?;
+        state.need_space_for_name(dir)?;
         state.names.create_dir(dir)
     }
 
@@ -57,16 +62,19 @@ impl Storage for SimDisk {
         if let Some(struck) = state.begin(Operation::Rename, from, detail)? {
             return Err(struck.failure.error());
         }
-        let freed = state.names.rename(from, to)?;
-        state.give_back(freed);
+        state.need_space_for_name(to)?;
+        let replaced = state.names.find(to).ok();
+        let bytes = state.names.rename(from, to)?;
+        state.free_when_closed(replaced, bytes);
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.attempt(Operation::Remove, path)?;
-        let freed = state.names.remove(path)?;
-        state.give_back(freed);
+        let removed = state.names.find(path).ok();
+        let bytes = state.names.remove(path)?;
+        state.free_when_closed(removed, bytes);
         Ok(())
     }
 

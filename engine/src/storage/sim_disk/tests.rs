@@ -207,19 +207,6 @@ fn a_misdirected_write_lands_elsewhere_and_lengthens_nothing() {
 }
 
 #[test]
-fn spoiled_bytes_are_refused_until_they_are_written_anew() {
-    let (disk, file) = disk_with_file();
-    file.write_at(Position(0), &[&[1; 2000]]).unwrap();
-    disk.spoil(Path::new(FILE), 512..1024).unwrap();
-    let mut bytes = [0; 100];
-    file.read_at(Position(412), &mut bytes).unwrap();
-    file.read_at(Position(1024), &mut bytes).unwrap();
-    assert_eq!(file.read_at(Position(450), &mut bytes).unwrap_err().raw_os_error(), Some(5));
-    file.write_at(Position(512), &[&[2; 512]]).unwrap();
-    file.read_at(Position(450), &mut bytes).unwrap();
-}
-
-#[test]
 fn a_failing_write_has_written_as_much_as_was_ordered() {
     for (written, len) in [(Written::Nothing, 0), (Written::Half, 2), (Written::All, 4)] {
         let (disk, file) = disk_with_file();

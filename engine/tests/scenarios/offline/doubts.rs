@@ -338,7 +338,8 @@ fn what_a_newer_release_wrote_is_not_touched() {
     assert!(left.iter().any(|one| one.why.is_newer()), "{left:#?}");
 }
 
-/// Regression: one unreadable sector made the whole segment damaged, and it could not be repaired.
+/// Regression: one unreadable sector made the whole segment damaged, and it could not be repaired. Later the repair
+/// wrote only a part of the bad block, which real file systems refuse.
 #[test]
 fn a_refused_sector_costs_what_it_holds_and_can_be_filled() {
     let disk = stopped();

@@ -1,14 +1,15 @@
 //! Data above the durable mark was never acknowledged, and under consensus the raft log restores
 //! it.
 
-use tidelog_engine::storage::sim_disk::{Operation, SimDisk};
+use tidelog_engine::replica::LogConfig;
+use tidelog_engine::storage::sim_disk::{Crash, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 
 use super::{
     Reopened, Rows, bases, crashed, pieces, read_around, refuse, reopen, rewrite_footer, rewrite_header,
     shift_last_offset,
 };
-use crate::world::{append, log_files, segment_path};
+use crate::world::{CONFIG, LOG, append, engine, formatted, log_files, make_checkpoint, segment_path};
 
 /// After the entries are applied again, the files must equal those of an undisturbed log.
 fn heals(mut log: Reopened, disk: &SimDisk, from: u64, last: u64) -> Rows {
@@ -51,14 +52,23 @@ pub(super) fn broken_above() -> Rows {
 /// A bad sector in the tail is cut like any torn byte. The copy has a pattern in its place. A file
 /// that cannot be opened is moved completely, without reading it.
 pub(super) fn unreadable_above_consensus() -> Rows {
-    let (disk, state) = crashed(3, 8);
-    let from = state.active_position.get() + 400;
-    disk.spoil(&segment_path(0), from..from + 1).unwrap();
-    let log = reopen(&disk, &state);
+    let (disk, config) = (formatted(1), LogConfig { segment_bytes: 1 << 20, ..CONFIG });
+    let first = engine(&disk);
+    let (mut writer, _) = first.open_log(LOG, config, None).unwrap();
+    append(&mut writer, 1..=3);
+    let state = make_checkpoint(&first, 3, &writer);
+    append(&mut writer, 4..=60);
+    writer.sync_target().run().unwrap();
+    let untouched = log_files(&disk);
+    disk.crash(Crash::ProcessOnly);
+    disk.spoil(&segment_path(0), 5_000..5_001).unwrap();
+    let second = engine(&disk);
+    let (mut writer, recovery) = second.open_log(LOG, config, Some(&state)).unwrap();
     assert_eq!(pieces(&disk), 1);
-    let finding = log.recovery.findings.first().unwrap();
-    assert!(finding.error.is_some(), "{finding:?}");
-    heals(log, &disk, 4, 8);
+    assert!(recovery.findings.first().unwrap().error.is_some(), "{recovery:?}");
+    append(&mut writer, 4..=60);
+    writer.sync_target().run().unwrap();
+    assert_eq!(log_files(&disk), untouched);
 
     let (disk, state) = crashed(3, 60);
     let second = bases(&disk)[1];

@@ -221,7 +221,7 @@ impl World {
             }
             BrokerError::Propose(ProposeError::Busy { .. }) => self.coverage.note(Seen::ProposalBusy),
             BrokerError::Propose(ProposeError::DiskFull { .. }) => self.coverage.note(Seen::ProposalDiskFull),
-            BrokerError::DamagedRange { .. } if has_damage => {}
+            BrokerError::DamagedRange { .. } | BrokerError::UnreadableRange { .. } if has_damage => {}
             BrokerError::ReadFailed { .. } if self.death_in_operation(node).is_some() => {}
             BrokerError::DamagedRange { .. }
             | BrokerError::UnreadableRange { .. }

@@ -82,11 +82,13 @@ impl World {
         }
     }
 
-    /// Another program takes all or almost all free space of a node's disk for a while.
+    /// Another program takes all or almost all free space of a node's disk for a while. On each second node, overwrites
+    /// need space too.
     pub(super) fn fill_disk(&mut self, node: NodeId) -> bool {
         let left = if self.chance.one_in(2) { 0 } else { self.chance.below(self.settings.reserve_bytes) };
         let Some(state) = self.nodes.get_mut(&node).filter(|state| !state.is_full) else { return false };
         state.is_full = true;
+        state.disk.set_copy_on_write(node.get() % 2 == 1);
         state.disk.set_free_bytes(left);
         let length = self.chance.between(500_000, 5_000_000);
         self.schedule.after(length, Event::FaultEnd(FaultEnd::DiskHasSpace { node }));
@@ -198,7 +200,7 @@ impl World {
         others.any(|node| length(*node).is_some_and(|found| found >= needed))
     }
 
-    /// Changes a bit in a segment of a running node. The node must get the bytes back from the others.
+    /// Changes a bit in a segment of a running node, or makes a block unreadable. The node must get the bytes back from the others.
     pub(crate) fn damage_segment(&mut self, able: &[NodeId]) {
         let mut able = able.to_vec();
         let is_limited = self.settings.focus == Some(Focus::Repairs);
@@ -217,20 +219,29 @@ impl World {
             return;
         };
         let Some(state) = self.nodes.get_mut(&node) else { return };
-        let bytes = read_whole(state.disk.storage().as_ref(), path, FILE_BYTES_MAX).unwrap_or_default();
+        let Ok(bytes) = read_whole(state.disk.storage().as_ref(), path, FILE_BYTES_MAX) else { return };
         let mut last = u64::try_from(bytes.len()).unwrap_or(0).saturating_sub(1);
+        let mut may_lose_block = true;
         if self.settings.write_ahead_bytes.is_some() {
             // Damage above the checkpoint may cost the replica. A scenario tests that.
             let logs = state.checkpoints(true).into_values().flat_map(|checkpoint| checkpoint.logs);
             let mut states = logs.filter(|known| known.log == *log).map(|known| known.state);
             match states.next().map(|known| (base.cmp(&known.active_base), known.active_position.get())) {
                 Some((Ordering::Less, _)) => {}
-                Some((Ordering::Equal, end @ 1..)) => last = last.min(end.saturating_sub(1)),
+                Some((Ordering::Equal, end @ 1..)) => {
+                    last = last.min(end.saturating_sub(1));
+                    may_lose_block = false;
+                }
                 Some(_) | None => return,
             }
         }
         let position = self.chance.between(0, last);
-        if state.disk.flip_bit(path, Position(position), FLIPPED_BIT).is_err() {
+        let (done, seen) = if may_lose_block && position.is_multiple_of(3) {
+            (state.disk.spoil(path, position..position + 1), Seen::BlockUnreadable)
+        } else {
+            (state.disk.flip_bit(path, Position(position), FLIPPED_BIT), Seen::SegmentDamaged)
+        };
+        if done.is_err() {
             return;
         }
         state.disk.drop_caches();
@@ -240,7 +251,7 @@ impl World {
         state.damaged_files.entry((*log, *base)).or_default().push(changed);
         let fields = [("node", node.get()), ("base", base.get()), ("position", position)];
         self.trace.note(self.schedule.now(), "damage_segment", &fields);
-        self.coverage.note(Seen::SegmentDamaged);
+        self.coverage.note(seen);
         if self.settings.focus == Some(Focus::Repairs) {
             self.find_damage(node, *log);
         }
@@ -317,7 +328,7 @@ impl World {
                 let of_log = state.damaged_files.keys().filter(|(of, _)| *of == log);
                 let bases = of_log.map(|(_, base)| *base).filter(|base| state.is_damaged(log, *base));
                 let whole: Vec<_> = bases.filter(|base| !state.stays_damaged(log, *base)).collect();
-                let (node, known) = (state.id, reader.file_damage());
+                let (node, known) = (state.id, [reader.file_damage(), reader.refusals()].concat());
                 if is_late && known.is_empty() && !whole.is_empty() {
                     let seen = format!("node {node} does not know that log {log} is damaged: {whole:?}");
                     return Err(Violation::of("damage is found in time", seen));

@@ -1,19 +1,18 @@
-//! Segments whose headers or footers are damaged.
+//! Segments whose headers or footers are damaged or unreadable.
 
 use std::path::{Path, PathBuf};
 
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_state::logs::LogCommand;
 
 use super::*;
 
-const DAY_MICROS: u64 = 86_400_000_000;
-
 impl Cluster {
-    /// Starts a cluster whose scrubs come too late to help.
+    /// Starts a cluster without regular scrubs.
     async fn begin_unscrubbed(&mut self) -> (GroupId, LogId) {
         (self.settings.archived_beyond, self.settings.write_ahead_bytes) = (None, None);
-        self.settings.scrub_micros = DAY_MICROS;
+        self.settings.scrub_micros = 0;
         self.begin().await
     }
 
@@ -96,5 +95,114 @@ fn a_segment_whose_header_cannot_be_rewritten_is_fetched_from_another_replica() 
         let verified = cluster.node(0).reader(log).unwrap().verify(Offset::ZERO, u64::MAX).unwrap();
         assert_eq!(verified.bad.len(), 1, "{verified:?}");
         cluster.wait("the segment is as before", |_| content(&paths[0]) == whole).await;
+    });
+}
+
+impl Cluster {
+    /// Makes the block at `place` of a segment unreadable on a node, where `place` gets the length. Returns the old content.
+    fn spoil_block(&self, node: usize, path: &Path, place: fn(u64) -> u64) -> Vec<u8> {
+        let disk = &self.nodes[node].disk;
+        let whole = read_whole(disk, path, 1 << 20).unwrap();
+        let position = place(u64::try_from(whole.len()).unwrap());
+        disk.spoil(path, position..position + 1).unwrap();
+        whole
+    }
+
+    /// Waits until a node's file begins with these bytes again.
+    async fn wait_for_content(&self, node: usize, path: &Path, whole: &[u8]) {
+        let content = || read_whole(&self.nodes[node].disk, path, 1 << 20).unwrap_or_default();
+        self.wait("the segment is as before", |_| content().starts_with(whole)).await;
+    }
+
+    /// Appends until the first segment has three blocks. Returns its path.
+    async fn fill_blocks(&self, group: GroupId, log: LogId) -> PathBuf {
+        let reader = self.node(0).reader(log).unwrap();
+        while reader.appended_bytes() < 10_000 {
+            self.append(group, log, 5).await;
+        }
+        assert_eq!(reader.segment_end(Offset::ZERO), reader.end());
+        reader.segment_path(Offset::ZERO)
+    }
+}
+
+const HEADER: fn(u64) -> u64 = |_| 0;
+const FOOTER: fn(u64) -> u64 = |length| length - 1;
+
+/// Regression: the leader had a bad block at the header or the footer of a segment that no client read. Its exports failed, and
+/// only a scrub started the repair.
+#[test]
+fn a_bad_block_that_only_an_export_meets_is_repaired() {
+    for place in [HEADER, FOOTER] {
+        Cluster::new(1).play(async |cluster| {
+            let (group, log) = cluster.begin_unscrubbed().await;
+            cluster.settle(group).await;
+            let leader = cluster.node(0).leader(group).unwrap().get();
+            let away = if leader == 2 { 1 } else { 2 };
+            let path = cluster.fill_blocks(group, log).await;
+            cluster.kill(away);
+            cluster.seal_two_segments(group, log).await;
+            let leader = usize::try_from(leader).unwrap();
+            let whole = cluster.spoil_block(leader, &path, place);
+            let end = cluster.node(0).reader(log).unwrap().end();
+
+            cluster.start(away).await;
+            cluster.wait_for_content(leader, &path, &whole).await;
+            cluster.wait_for_records(log, end.get()).await;
+        });
+    }
+}
+
+/// Regression: the last block of the active segment was bad. Each append wrote a part of it and failed, and so did the cut
+/// of each recovery. The replica stayed halted, and so nothing repaired it.
+#[test]
+fn a_replica_whose_active_segment_ends_in_a_bad_block_catches_up() {
+    Cluster::new(1).play(async |cluster| {
+        let (group, log) = cluster.begin_unscrubbed().await;
+        let path = cluster.fill_blocks(group, log).await;
+        cluster.pause(Duration::from_secs(40)).await;
+        let whole = cluster.spoil_block(1, &path, FOOTER);
+
+        cluster.append(group, log, 6).await;
+        cluster.wait_for_content(1, &path, &whole).await;
+        cluster.append(group, log, 7).await;
+        cluster.wait_for_records(log, cluster.node(0).reader(log).unwrap().end().get()).await;
+        let bases = |node| {
+            Vec::from_iter(
+                cluster.node(node).reader(log).unwrap().segment_files().iter().map(|file| file.base),
+            )
+        };
+        assert_eq!(bases(1), bases(0));
+    });
+}
+
+/// Regression: the leader could not read the header of its active segment. So the segment never ended by its age, and the
+/// archive lacked its records until a scrub started the repair.
+#[test]
+fn a_bad_block_that_only_the_archive_meets_is_repaired() {
+    Cluster::new(1).play(async |cluster| {
+        (cluster.settings.archived_beyond, cluster.settings.write_ahead_bytes) = (Some(1 << 30), None);
+        cluster.settings.scrub_micros = 0;
+        let (group, log) = cluster.begin().await;
+        cluster.settle(group).await;
+        let leader = usize::try_from(cluster.node(0).leader(group).unwrap().get()).unwrap();
+        cluster.pause(Duration::from_secs(10)).await;
+        let archived = |cluster: &Cluster| -> u64 {
+            cluster.handles().iter().map(|node| node.metrics().archived_bytes.get()).sum()
+        };
+        let (before, reader) = (archived(cluster), cluster.node(0).reader(log).unwrap());
+        let path = reader.segment_path(reader.end());
+        cluster.append(group, log, 6).await;
+        // The node must not learn the age of the segment before the block goes bad.
+        let disk = &cluster.nodes[leader].disk;
+        let fault = Fault::next(Operation::Open, Failure::Io).on_path(path.to_str().unwrap());
+        disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        cluster.pause(Duration::from_secs(10)).await;
+        disk.clear_faults();
+        assert_eq!(archived(cluster), before);
+
+        let whole = cluster.spoil_block(leader, &path, HEADER);
+
+        cluster.wait_for_content(leader, &path, &whole).await;
+        cluster.wait("the archive has the segment", |cluster| archived(cluster) > before).await;
     });
 }
