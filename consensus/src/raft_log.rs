@@ -29,6 +29,7 @@ use raft::eraftpb::{Entry, HardState};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
+mod bad_blocks;
 mod early_syncs;
 mod engine_error;
 mod engine_log;
@@ -60,6 +61,7 @@ mod tests;
 #[cfg(test)]
 mod torn_tail_tests;
 
+pub use bad_blocks::{BadBlock, UnreadableLog};
 pub use engine_log::EngineLog;
 pub use engine_log::damaged_batches::begin_after_damage;
 pub use engine_options::EngineLogOptions;
@@ -345,7 +347,8 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     fn compact(&self, group: GroupId, first_kept: RaftIndex) -> Result<(), RaftLogError>;
 
     /// Deletes files without needed data. Returns the groups whose old entries keep files alive.
-    /// These groups should be checkpointed and compacted soon.
+    /// These groups should be checkpointed and compacted soon. After a read error it also replaces the files that may
+    /// have a bad block, as soon as all entries are readable.
     ///
     /// # Errors
     /// [`RaftLogError::Io`], [`RaftLogError::Full`], or [`RaftLogError::Damaged`] if an old file
@@ -416,6 +419,9 @@ pub enum RaftLogError {
          the disk, then restart the node"
     )]
     Io { path: PathBuf, action: &'static str, source: std::io::Error },
+    /// The log does not open, because the disk refuses a block. Nothing was cut, and a later opening may succeed.
+    #[error(transparent)]
+    Unreadable(#[from] BadBlock),
     /// The disk is full. **Nothing was written**, so the write may be retried.
     #[error(
         "E1107 {path}: the disk is full: {source}; nothing was written, and the node retries: free space on the disk"

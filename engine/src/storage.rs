@@ -32,6 +32,7 @@ pub use disk_use::bytes_below;
 pub(crate) use disk_use::preallocated_below;
 pub use failed_syncs::write_again;
 pub use handle_retry::with_handle;
+pub use io_errors::is_refusal;
 
 use std::fmt;
 use std::io::{self, ErrorKind};

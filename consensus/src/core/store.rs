@@ -174,6 +174,7 @@ impl ReplicaStore {
                 HaltReason::Outside { group: self.group, remedy: Remedy::Restart, message: error.to_string() }
             }
             RaftLogError::Full { .. }
+            | RaftLogError::Unreadable(_)
             | RaftLogError::Compacted { .. }
             | RaftLogError::Missing { .. }
             | RaftLogError::Gap { .. } => unreadable(error.to_string()),

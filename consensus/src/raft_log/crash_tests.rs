@@ -85,7 +85,9 @@ fn without_the_sync_of_the_recovered_tail_a_second_crash_takes_entries_back() {
     let disk = new_disk();
     let log = open(&disk, SimLogOptions::default()).unwrap();
     log.write(&[write(1, 10)], true).unwrap();
-    log.write(&[write(2, 10)], false).unwrap();
+    // The process ends between the write and its sync.
+    disk.stop_at(disk.changes() + 1);
+    log.write(&[write(2, 10)], true).unwrap_err();
     drop(log);
     disk.crash(Crash::ProcessOnly);
     tidelog_engine::defects::play(Some(tidelog_engine::defects::Defect::SkipRecoveredTailSync));

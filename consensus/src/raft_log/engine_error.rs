@@ -6,10 +6,13 @@ use std::path::Path;
 
 use raft_engine::Error as E;
 
-use super::RaftLogError;
+use super::{BadBlock, RaftLogError};
 
 /// Converts an error of the disk.
 pub(super) fn disk_error(dir: &Path, action: &'static str, source: io::Error) -> RaftLogError {
+    if let Some(block) = BadBlock::within(&source) {
+        return block.clone().into();
+    }
     let path = dir.to_path_buf();
     if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
         // raft-engine's text says less than the error kind.

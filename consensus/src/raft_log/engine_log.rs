@@ -23,12 +23,14 @@
 
 pub(super) mod damaged_batches;
 mod left_files;
+mod opening;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use protobuf::Message;
@@ -37,11 +39,12 @@ use raft_engine::env::{DefaultFileSystem, FileSystem};
 use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use tidelog_engine::replica::EntryId;
-use tidelog_engine::storage::{OpenMode, Position, Storage, bytes_below, create_dir_durably, parent};
+use tidelog_engine::storage::{Storage, bytes_below, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 use self::left_files::{free_reusable, remove_passed_over, remove_unbegun};
-use super::engine_error::{disk_error, engine_error, opening_panic, purging_panic};
+use self::opening::{Opened, open_engine};
+use super::engine_error::{disk_error, engine_error, purging_panic};
 use super::engine_options::EngineLogOptions;
 use super::placed::marked_damage;
 use super::torn_tail::{FileNumber, Queue, SummaryMark};
@@ -49,7 +52,7 @@ use super::values::{
     decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
     encode_hard_state, encode_index, encode_install_mark, encode_replica, load_entries, span_after,
 };
-use super::watched_files::{Opening, Tail, WatchedFiles, WatchedHandle};
+use super::watched_files::{Tail, WatchedFiles, WatchedHandle};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, SyncPolicy};
 
 const HARD_STATE: &[u8] = b"hard-state";
@@ -73,8 +76,8 @@ const OVERWRITES: &[u8] = b"overwrites";
 const OVERWRITES_MAX: usize = 16;
 /// The key of the last item in a summary.
 const SUMMARY: &[u8] = b"summary";
-/// Most files that get an empty batch in one opening.
-const REPEATS_MAX: usize = 64;
+/// Most bytes of entries that are copied to get rid of a bad block. Writes wait meanwhile.
+const RESCUED_BYTES_MAX: u64 = 64 << 20;
 /// Most bytes that raft-engine allocates behind the last batch of a queue.
 const AHEAD_BYTES_MAX: u64 = 2 << 20;
 /// The memory of a larger batch is freed after its write.
@@ -110,6 +113,8 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     tail: Arc<Tail<WatchedHandle<F>>>,
     /// More than a shrink leaves besides the entries, because both queues allocate space in advance.
     slack_bytes: u64,
+    /// Whether a read has failed in one of the current files.
+    has_bad_block: AtomicBool,
 }
 
 impl<F: FileSystem> fmt::Debug for EngineLog<F> {
@@ -127,6 +132,7 @@ impl EngineLog {
     /// # Errors
     /// - [`RaftLogError::Damaged`]: synced data does not verify, or recovery panicked. Nothing was
     ///   changed except for a truncated torn tail.
+    /// - [`RaftLogError::Unreadable`]: a bad block may hide a batch. It was not cut.
     /// - [`RaftLogError::Io`]: the disk failed.
     /// - [`RaftLogError::Full`]: the disk is full.
     pub fn open(
@@ -172,12 +178,15 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             // raft-engine would delete them only after the first writes, which may need their space.
             free_reusable(storage.as_ref(), dir, None).map_err(at("delete unused files"))?;
         }
-        let (engine, tail) = open_engine(files, &storage, dir, options, mark, &policy)?;
+        let Opened { engine, tail, has_bad_block } =
+            open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
         let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));
         let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
         let spare = Mutex::default();
-        let log = Self { engine, storage, dir, mark, turn, spare, purges, reads, tail, slack_bytes };
+        let has_bad_block = AtomicBool::new(has_bad_block);
+        let log =
+            Self { engine, storage, dir, mark, turn, spare, purges, reads, tail, slack_bytes, has_bad_block };
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
@@ -270,9 +279,14 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     /// The caller must have the turn, because a write changes both.
     fn is_worth_copying(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
         let Some(used) = self.disk_bytes().checked_sub(self.slack_bytes) else { return Ok(false) };
+        self.can_copy(bytes_max.min(used / 2))
+    }
+
+    /// Whether all entries together have at most `bytes_max` and half of the free space. Fails if one is unreadable.
+    fn can_copy(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
         let free = self.storage.free_bytes(&self.dir);
         let free = free.map_err(|source| disk_error(&self.dir, "measure the free space", source))?;
-        let mut left = bytes_max.min(used.min(free) / 2);
+        let mut left = bytes_max.min(free / 2);
         for group in self.groups() {
             let Some(Span { first, last }) = self.span(group) else { continue };
             let entries = self.entries(group, first, RaftIndex(last.get().saturating_add(1)), left)?;
@@ -283,6 +297,36 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             left -= bytes;
         }
         Ok(true)
+    }
+
+    /// Moves all entries to new files, and frees the old ones.
+    fn move_entries(&self, turn: MutexGuard<'_, ()>) -> Result<(), RaftLogError> {
+        self.write_marker()?;
+        let (before, manager) = (self.first_files(), self.engine.purge_manager());
+        self.purging(|| {
+            manager.must_rewrite_rewrite_queue();
+            manager.must_rewrite_append_queue(None, None);
+            Ok(())
+        })?;
+        let freed = self.free_files(Some(FileNumber(self.engine.file_span(LogQueue::Append).0)));
+        drop(turn);
+        self.note_first_files(before)?;
+        // Only a summary reveals a loss at the end of the rewrite queue.
+        self.write_summary()?;
+        freed
+    }
+
+    /// Replaces all files after a read error, once no entry depends on the bad block. Otherwise each start would meet
+    /// the block, and raft-engine would reuse its file.
+    fn leave_bad_blocks(&self) -> Result<(), RaftLogError> {
+        if !self.has_bad_block.load(Ordering::Relaxed) || !self.can_copy(RESCUED_BYTES_MAX).unwrap_or(false) {
+            return Ok(());
+        }
+        let turn = self.turn();
+        self.free_files(self.first_file_left(Queue::Append))?;
+        self.move_entries(turn)?;
+        self.has_bad_block.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns the result of `read`, or `None` if a purge ran at the same time. raft-engine first
@@ -357,6 +401,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             Ok(Some(entry)) => Ok(entry),
             Ok(None) => Err(self.damaged(place(), "an entry", "none")),
             Err(raft_engine::Error::Io(source)) => {
+                self.has_bad_block.store(true, Ordering::Relaxed);
                 Err(RaftLogError::Io { path: self.dir.clone(), action: "read an entry", source })
             }
             Err(
@@ -536,6 +581,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     }
 
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError> {
+        self.leave_bad_blocks()?;
         let turn = self.turn();
         self.write_marker()?;
         drop(turn);
@@ -563,19 +609,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         if !self.is_worth_copying(copy_bytes_max)? {
             return Ok(());
         }
-        self.write_marker()?;
-        let (before, manager) = (self.first_files(), self.engine.purge_manager());
-        self.purging(|| {
-            manager.must_rewrite_rewrite_queue();
-            manager.must_rewrite_append_queue(None, None);
-            Ok(())
-        })?;
-        let freed = self.free_files(Some(FileNumber(self.engine.file_span(LogQueue::Append).0)));
-        drop(turn);
-        self.note_first_files(before)?;
-        // Only a summary reveals a loss at the end of the rewrite queue.
-        self.write_summary()?;
-        freed
+        self.move_entries(turn)
     }
 
     fn confirm_entries(&self) -> Result<(), RaftLogError> {
@@ -733,60 +767,5 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             batch.add_command(region, Command::Compact { index: lost.get() });
         }
         batch.put(region, LAST.to_vec(), encode_index(last))
-    }
-}
-
-// Opens raft-engine, and keeps it from cutting synced data.
-//
-// raft-engine verifies the entries of the last batch in each file, and cuts the batch if they are
-// damaged. In a file that was synced, that is refused (`crate::raft_log::torn_tail`), so the opening
-// fails. If the batch still says which entries it has, an empty batch is appended to the file, and the
-// opening is repeated. Then only these entries are damaged, like any others, and not the whole log.
-
-type Opened<F> = (Engine<WatchedFiles<F>>, Arc<Tail<WatchedHandle<F>>>);
-
-/// Opens the files in `dir`.
-fn open_engine<F: FileSystem + 'static>(
-    files: F,
-    storage: &Arc<dyn Storage>,
-    dir: &Path,
-    options: EngineLogOptions,
-    mark: SummaryMark,
-    policy: &Arc<dyn SyncPolicy>,
-) -> Result<Opened<F>, RaftLogError> {
-    let at = |action| move |source| disk_error(dir, action, source);
-    let (files, mut repeats) = (Arc::new(files), 0..REPEATS_MAX);
-    loop {
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
-        let (storage, policy) = (Arc::clone(storage), Arc::clone(policy));
-        let watched =
-            WatchedFiles::new(Arc::clone(&files), Arc::clone(&storage), policy, Arc::clone(&opening))
-                .map_err(at("start a thread"))?;
-        let (config, tail) = (options.config(dir)?, Arc::clone(&watched.tail));
-        let opened = catch_unwind(AssertUnwindSafe(|| {
-            let engine = Engine::open_with_file_system(config, Arc::new(watched))?;
-            if options.prefill_bytes > 0 && engine.is_empty() {
-                // The first file was created empty. Continue with one that is filled with zeros.
-                engine.purge_manager().must_purge_all_stale();
-            }
-            Ok(engine)
-        }));
-        let Some(lost) = opening.lost() else {
-            let engine = opened
-                .map_err(|panic| opening_panic(dir, panic.as_ref()))?
-                .map_err(|error| engine_error(dir, "open the raft log", error))?;
-            opening.is_done();
-            return Ok((engine, tail));
-        };
-        drop(opened);
-        let Some((end, empty)) = lost.empty_batch.filter(|_| repeats.next().is_some()) else {
-            let (path, place) = (dir.to_path_buf(), "open the raft log".to_owned());
-            let expected = "data that was synced".to_owned();
-            return Err(RaftLogError::Damaged { path, place, expected, found: lost.found });
-        };
-        tracing::warn!("{}; only the entries of this batch are damaged", lost.found);
-        // The next opening syncs the file.
-        let file = storage.open(&lost.path, OpenMode::ReadWrite);
-        file.and_then(|file| file.write_at(Position(end), &[&empty])).map_err(at("append a batch"))?;
     }
 }

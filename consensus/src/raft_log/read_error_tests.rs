@@ -28,7 +28,11 @@ fn a_file_that_cannot_be_read_is_not_cut() {
     let before = sizes();
     for from in [300, 2_500, 5_900] {
         let opened = TestFiles::refusing(from).open(dir.path(), SMALL);
-        assert!(matches!(opened, Err(RaftLogError::Io { .. })), "refused from {from} on: {:?}", opened.err());
+        assert!(
+            matches!(opened, Err(RaftLogError::Unreadable(_))),
+            "refused from {from} on: {:?}",
+            opened.err()
+        );
         assert_eq!(sizes(), before, "refused from {from} on");
     }
     assert_eq!(open_engine(dir.path()).load(GroupId(1)).unwrap().span.unwrap().last, RaftIndex(6));

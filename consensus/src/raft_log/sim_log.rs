@@ -2,9 +2,10 @@
 //! trait.
 //!
 //! 1. A write appends one record. After a crash it exists completely or not at all.
-//! 2. Opening reads the records, and truncates the file at the first one that does not verify, like
-//!    raft-engine. Then it syncs file and directory, so that all recovered data is durable before
-//!    it is used.
+//!    A record with entries is always synced.
+//! 2. Opening reads the records, and truncates the file at the first one that does not verify. As on a server, that is
+//!    damage instead if two records with entries follow (`super::torn_tail`), and a bad block is never cut. Then it syncs
+//!    file and directory, so that all recovered data is durable before it is used.
 //! 3. All data is also in memory. [`RaftLog::purge`] rewrites a large file from memory: it writes a
 //!    new file, syncs it and renames it.
 //! 4. If the disk is full, a write or a rewrite changes nothing, and may be repeated.
@@ -32,8 +33,9 @@ use tidelog_engine::storage::{
     File, OpenMode, Position, Storage, create_dir_durably, parent, read_whole, replace_file, write_again,
 };
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
-use tidelog_wire::lengths::wide;
+use tidelog_wire::lengths::{narrow, wide};
 
+use super::bad_blocks::Salvaged;
 use super::engine_error::disk_error;
 use super::sim_record::{Change, decode_record, encode_record};
 use super::values::{load_entries, span_after};
@@ -111,7 +113,7 @@ impl SimLog {
     /// On return, the whole content is durable.
     ///
     /// # Errors
-    /// [`RaftLogError::Io`] if the disk failed, [`RaftLogError::Full`] if it is full.
+    /// As [`EngineLog::open`](super::EngineLog::open).
     pub fn open(storage: Arc<dyn Storage>, dir: &Path, options: SimLogOptions) -> Result<Self, RaftLogError> {
         let path = dir.join(FILE);
         let opened = open_file(storage.as_ref(), &path);
@@ -124,6 +126,10 @@ impl SimLog {
             for change in changes {
                 state.change(change);
             }
+        }
+        if was_synced(&bytes, state.end) {
+            let (place, expected) = (format!("byte {}", state.end), "data that was synced".to_owned());
+            return Err(RaftLogError::Damaged { path, place, expected, found: "no valid record".to_owned() });
         }
         let log = Self { storage, path, options, state: Mutex::new(state) };
         log.keep_recovered(&bytes).map_err(|source| RaftLogError::Io {
@@ -265,7 +271,7 @@ impl SimLog {
             written?;
             state.end = state.end.saturating_add(u64::try_from(record.len()).unwrap_or(u64::MAX));
         }
-        if sync && !seeded!(SkipSync) {
+        if (sync || has_entries(&changes)) && !seeded!(SkipSync) {
             state.file.sync().map_err(self.io("sync"))?;
         }
         state.fenced = false;
@@ -284,13 +290,19 @@ fn open_file(storage: &dyn Storage, path: &Path) -> io::Result<(Arc<dyn File>, V
         Err(error) if error.kind() == ErrorKind::NotFound => storage.open(path, OpenMode::CreateNew)?,
         Err(error) => return Err(error),
     };
-    let len = file.len()?;
-    if len > FILE_BYTES_MAX {
-        return Err(ErrorKind::FileTooLarge.into());
-    }
-    let mut bytes = vec![0; usize::try_from(len).map_err(|_| ErrorKind::FileTooLarge)?];
-    file.read_at(Position::ZERO, &mut bytes)?;
+    let bytes = Salvaged::read(&file, path, FILE_BYTES_MAX)?.whole()?;
     Ok((file, bytes))
+}
+
+/// Whether two records with entries follow `position` in the `bytes` of the file.
+fn was_synced(bytes: &[u8], position: u64) -> bool {
+    let records = (position..wide(bytes.len()))
+        .filter_map(|at| decode_record(Position(at), bytes.get(narrow(at)..).unwrap_or_default()));
+    records.filter(|(changes, _)| has_entries(changes)).nth(1).is_some()
+}
+
+fn has_entries(changes: &[Change]) -> bool {
+    changes.iter().any(|change| matches!(change, Change::Entry(..)))
 }
 
 impl State {

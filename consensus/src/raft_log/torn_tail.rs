@@ -27,8 +27,10 @@ use std::ops::Range;
 use std::path::Path;
 
 use crc_fast::CrcAlgorithm;
-use tidelog_engine::storage::{Storage, read_whole, replace_file};
+use tidelog_engine::storage::{OpenMode, Storage, replace_file};
 use tidelog_wire::limits::MIB;
+
+use super::bad_blocks::Salvaged;
 
 /// Length of a batch header: length and compression, then the position of the items. Big-endian.
 const HEAD: usize = 16;
@@ -98,7 +100,9 @@ impl SummaryMark {
     /// Reads the mark of the log in `dir`. If it has none, `secret` becomes its mark, durably.
     pub(super) fn of(storage: &dyn Storage, dir: &Path, secret: Option<u64>) -> io::Result<Self> {
         let path = dir.join("summary-mark");
-        match read_whole(storage, &path, 8).map(<[u8; 8]>::try_from) {
+        let read =
+            storage.open(&path, OpenMode::Read).and_then(|file| Salvaged::read(&file, &path, 8)?.whole());
+        match read.map(<[u8; 8]>::try_from) {
             Ok(Ok(mark)) => return Ok(Self(Some(mark))),
             Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::FileTooLarge) => {
                 return Err(error);
@@ -209,6 +213,22 @@ fn to_next(rest: &[u8]) -> usize {
     whole.saturating_mul(ZEROS.len()).saturating_sub(HEAD).max(1)
 }
 
+/// If `bytes` begin with the header of a batch: where it has its items and their checksum, with which it ends.
+fn items_of(bytes: &[u8]) -> Option<Range<usize>> {
+    let (head, rest) = bytes.split_first_chunk::<8>()?;
+    let (items_at, _) = rest.split_first_chunk::<8>()?;
+    let length = usize::try_from(u64::from_be_bytes(*head) >> 8).ok()?;
+    let items_at = usize::try_from(u64::from_be_bytes(*items_at)).ok()?;
+    let [.., compression] = *head;
+    (compression <= LZ4 && items_at >= HEAD && length > items_at.checked_add(CHECKSUM)?)
+        .then_some(items_at..length)
+}
+
+/// How many of the first bytes of `tail` show that no valid batch begins there: a header, or the batch that it announces.
+pub(super) fn deciding_bytes(tail: &[u8]) -> usize {
+    items_of(tail).map(|items| items.end).filter(|length| *length <= tail.len()).unwrap_or(HEAD)
+}
+
 struct Batch<'a> {
     length: usize,
     items: &'a [u8],
@@ -236,14 +256,7 @@ impl<'a> Batches<'a> {
 
     /// The batch at the start of the remaining bytes, if any.
     fn first(&mut self) -> Option<Batch<'a>> {
-        let (head, rest) = self.rest.split_first_chunk::<8>()?;
-        let (items_at, _) = rest.split_first_chunk::<8>()?;
-        let length = usize::try_from(u64::from_be_bytes(*head) >> 8).ok()?;
-        let items_at = usize::try_from(u64::from_be_bytes(*items_at)).ok()?;
-        let [.., compression] = *head;
-        if compression > LZ4 || items_at < HEAD || length <= items_at.checked_add(CHECKSUM)? {
-            return None;
-        }
+        let Range { start: items_at, end: length } = items_of(self.rest)?;
         let items = self.rest.get(items_at..length)?;
         let (items, checksum) = items.split_last_chunk::<CHECKSUM>()?;
         let Some(budget) = self.budget.checked_sub(items.len()) else {

@@ -5,8 +5,8 @@
 //! 2. After a creation, rename or removal the directory is synced. A file opened for writing is
 //!    synced first, so that recovery reads only data that survives a power cut. While the log opens,
 //!    its last batches are written again before that, because their sync may have failed.
-//! 3. While the log opens, a file with a read error is not truncated. raft-engine would treat any
-//!    error at the end of its newest file as a torn tail.
+//! 3. While the log opens, only bytes that were read can show a torn tail (`super::bad_blocks`). raft-engine
+//!    would treat any error at the end of its newest file as one.
 //! 4. While the log opens, synced data is not truncated (`super::torn_tail`).
 //! 5. Each batch in the rewrite queue is synced. raft-engine syncs once after several batches, but
 //!    checks only the entries of the last one at a start. A power cut could leave torn batches
@@ -31,10 +31,11 @@ use tidelog_engine::storage::salvage::Salvage;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_gone, parent, with_handle, write_again};
 use tidelog_wire::lengths::{narrow, wide};
 
+use super::bad_blocks::{BadBlocks, SalvagingReader};
 use super::early_syncs::{self, EarlySyncs};
 use super::placed::{NotInPlace, Placed, Truncated};
 use super::torn_tail::{
-    FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, empty_batch_behind, unproven, was_synced,
+    FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, deciding_bytes, empty_batch_behind, unproven, was_synced,
 };
 
 /// Runs the syncs of the raft log, and handles failures.
@@ -87,6 +88,7 @@ pub(super) struct Opening {
     mark: SummaryMark,
     opened: AtomicBool,
     lost: Mutex<Option<Lost>>,
+    pub(super) bad_blocks: Arc<BadBlocks>,
 }
 
 /// Synced data that raft-engine would have removed.
@@ -104,7 +106,13 @@ impl Opening {
     pub(super) fn of(storage: &dyn Storage, dir: &Path, mark: SummaryMark) -> io::Result<Self> {
         let names = storage.list(dir)?;
         let newest = names.iter().filter_map(|entry| FileNumber::of(&entry.name, Queue::Append)).max();
-        Ok(Self { newest, mark, opened: AtomicBool::new(false), lost: Mutex::default() })
+        Ok(Self {
+            newest,
+            mark,
+            opened: AtomicBool::new(false),
+            lost: Mutex::default(),
+            bad_blocks: Arc::default(),
+        })
     }
 
     /// The log is open. From now on raft-engine may truncate files.
@@ -121,9 +129,12 @@ impl Opening {
         !self.opened.load(Ordering::Acquire)
     }
 
-    /// Refuses to truncate `path` at `at` if that would remove synced data. `tail` is the rest of
-    /// the file.
+    /// Refuses to truncate `path` at `at` if that would remove synced data, or a batch that a bad block may hide.
+    /// `tail` is the rest of the file.
     fn check_cut(&self, path: &Path, at: usize, tail: &[u8]) -> io::Result<()> {
+        if let Some(block) = self.bad_blocks.among(path, wide(at)..wide(at + deciding_bytes(tail))) {
+            return Err(block.into());
+        }
         let name = name_of(path);
         let Some(file) = FileNumber::of(name, Queue::Append) else { return Ok(()) };
         let older = self.newest.is_some_and(|newest| file < newest);
@@ -234,10 +245,17 @@ pub(super) struct WatchedHandle<F: FileSystem> {
 }
 
 impl<F: FileSystem> WatchedHandle<F> {
+    /// While the log opens, the reader gets past bad blocks.
+    fn reader(&self) -> io::Result<SalvagingReader<F::Reader>> {
+        let opening = &self.refusal.opening;
+        let noted = opening.is_under_way().then(|| (self.path.clone(), Arc::clone(&opening.bad_blocks)));
+        Ok(SalvagingReader::new(self.files.new_reader(Arc::clone(&self.inner))?, noted))
+    }
+
     /// The bytes after `offset`, up to `TAIL_BYTES_MAX`.
     fn tail(&self, offset: usize) -> io::Result<Vec<u8>> {
         let length = self.inner.file_size()?.saturating_sub(offset).min(TAIL_BYTES_MAX);
-        let mut reader = self.files.new_reader(Arc::clone(&self.inner))?;
+        let mut reader = self.reader()?;
         reader.seek(SeekFrom::Start(u64::try_from(offset).map_err(io::Error::other)?))?;
         let mut tail = vec![0; length];
         let mut read = 0;
@@ -252,7 +270,7 @@ impl<F: FileSystem> WatchedHandle<F> {
     }
 }
 
-/// The first read error of a file while the log opens.
+/// The first read error of a file while the log opens, other than a bad block.
 #[derive(Clone)]
 struct Refusal {
     opening: Arc<Opening>,
@@ -389,7 +407,7 @@ impl<W: WriteExt, H> WriteExt for PieceWriter<W, H> {
 
 impl<F: FileSystem> FileSystem for WatchedFiles<F> {
     type Handle = WatchedHandle<F>;
-    type Reader = WatchedReader<F::Reader>;
+    type Reader = WatchedReader<SalvagingReader<F::Reader>>;
     type Writer = PieceWriter<F::Writer, WatchedHandle<F>>;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<Self::Handle> {
@@ -433,8 +451,7 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
     }
 
     fn new_reader(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Reader> {
-        let inner = self.files.new_reader(Arc::clone(&handle.inner))?;
-        Ok(WatchedReader { inner, refusal: handle.refusal.clone() })
+        Ok(WatchedReader { inner: handle.reader()?, refusal: handle.refusal.clone() })
     }
 
     fn new_writer(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Writer> {

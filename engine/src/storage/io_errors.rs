@@ -42,7 +42,8 @@ pub(crate) fn is_not_opened(error: &io::Error) -> bool {
 
 /// Whether an error means that the medium cannot return these bytes. False if the process lacks a
 /// resource, or if the bytes do not exist.
-pub(crate) fn is_refusal(error: &io::Error) -> bool {
+#[must_use]
+pub fn is_refusal(error: &io::Error) -> bool {
     const LACKING: [Errno; 6] =
         [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM, Errno::BADF];
     let lacking = LACKING.iter().any(|lacking| error.raw_os_error() == Some(lacking.raw_os_error()));

@@ -114,6 +114,8 @@ pub enum Start {
 /// The state that a data directory gives up with its old incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GivenUp {
+    /// Nothing, and the directory keeps its incarnation: its raft log is readable again.
+    Nothing,
     /// Votes, raft log and the checkpoints of the meta group. The other checkpoints and all
     /// segments stay and are reused.
     Promises,
@@ -121,7 +123,7 @@ pub enum GivenUp {
     Everything,
 }
 
-/// Why a node must start again with a new incarnation, and what it then gives up.
+/// Why a node must start again, and what it then gives up with its incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reformat {
     /// What is given up.

@@ -40,7 +40,7 @@ use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, LoadState, PeerViews};
 use super::cluster::recent_peers::RecentPeers;
-use super::config::Reformat;
+use super::config::{GivenUp, Reformat};
 use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
@@ -289,7 +289,8 @@ impl NodeHandle {
     }
 
     pub(super) fn demand(&self, reformat: Reformat) {
-        tracing::error!("this node must restart with a new incarnation: {}", reformat.why);
+        let how = if reformat.given_up == GivenUp::Nothing { "" } else { " with a new incarnation" };
+        tracing::error!("this node must restart{how}: {}", reformat.why);
         self.shared.reformat.send_replace(Some(reformat));
     }
 

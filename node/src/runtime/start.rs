@@ -132,6 +132,7 @@ pub(crate) fn start(
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
     config.fatal.writes_buffers_of(&engine);
+    let is_unreadable = raft_log::is_unreadable(raft_log.as_ref());
     let retired = retirement::is_noted(&engine)?.into();
     let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
     let keys = KeyStore::load(config);
@@ -197,6 +198,10 @@ pub(crate) fn start(
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *locked(&node.shared.running) = Some(running);
     start_tasks(&node, config, memory);
+    if is_unreadable {
+        let retries = raft_log::restart_when_readable(node.clone(), config.clone());
+        node.spawn("opening the raft log", Pace::OnDemand, retries);
+    }
     Ok(node)
 }
 

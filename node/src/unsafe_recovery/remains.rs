@@ -149,7 +149,9 @@ fn readable(
                     term: Term(entries.first().map_or(0, |entry| entry.term)),
                 }
             }
-            Err(error @ (RaftLogError::Io { .. } | RaftLogError::Full { .. })) => return Err(error),
+            Err(
+                error @ (RaftLogError::Io { .. } | RaftLogError::Unreadable(_) | RaftLogError::Full { .. }),
+            ) => return Err(error),
             Err(
                 RaftLogError::Damaged { .. }
                 | RaftLogError::Compacted { .. }

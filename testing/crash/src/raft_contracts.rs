@@ -4,7 +4,7 @@
 //! Not here: the contracts on a sound disk (`tidelog_consensus::raft_log`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::eraftpb::Entry;
@@ -12,7 +12,7 @@ use tidelog_consensus::raft_log::{
     EngineLogOptions, GroupWrite, RaftLog, RaftLogError, SimLog, SimLogOptions,
 };
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
-use tidelog_engine::storage::{create_dir_durably, read_whole, replace_file};
+use tidelog_engine::storage::{OpenMode, Position, Storage, create_dir_durably, read_whole, replace_file};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 use tidelog_wire::lengths::wide;
 
@@ -22,6 +22,7 @@ const DIR: &str = "/data/raft";
 const GROUP: GroupId = GroupId(1);
 /// Several pages.
 const ENTRY_BYTES: usize = 14_000;
+const BLOCK_BYTES: usize = 4096;
 const OPTIONS: EngineLogOptions = EngineLogOptions {
     file_bytes: 64 << 10,
     purge_bytes: 1 << 20,
@@ -44,14 +45,16 @@ struct Opened {
 impl Kind {
     const BOTH: [Self; 2] = [Self::Real, Self::Model];
 
-    fn open(self, disk: &SimDisk) -> Option<Opened> {
-        Some(match self {
+    fn open(self, disk: &SimDisk) -> Result<Opened, String> {
+        Ok(match self {
             Self::Real => {
-                let files = raft_files::open(&disk.storage(), Path::new(DIR), OPTIONS).ok()?;
+                let files = raft_files::open(&disk.storage(), Path::new(DIR), OPTIONS)
+                    .map_err(|error| error.to_string())?;
                 Opened { log: files.log.clone(), _files: Some(files) }
             }
             Self::Model => {
-                let log = SimLog::open(disk.storage(), Path::new(DIR), SimLogOptions::default()).ok()?;
+                let log = SimLog::open(disk.storage(), Path::new(DIR), SimLogOptions::default())
+                    .map_err(|error| error.to_string())?;
                 Opened { log: Arc::new(log), _files: None }
             }
         })
@@ -66,15 +69,29 @@ impl Kind {
         (disk, opened)
     }
 
+    /// The first file of the log.
+    fn path(self) -> PathBuf {
+        Path::new(DIR).join(match self {
+            Self::Real => "0000000000000001.raftlog",
+            Self::Model => "sim.log",
+        })
+    }
+
+    fn bytes(self, disk: &SimDisk) -> Vec<u8> {
+        read_whole(disk, &self.path(), u64::MAX).unwrap()
+    }
+
+    /// Where the data of an entry begins in that file.
+    fn start_of(self, disk: &SimDisk, index: u8) -> u64 {
+        wide(self.bytes(disk).windows(64).position(|found| found == [index; 64]).unwrap())
+    }
+
     /// Makes a block in the middle of an entry unreadable. The model has its entries in memory, so it gets a mark.
     fn spoil(self, disk: &SimDisk, index: u8) {
         match self {
             Self::Real => {
-                let path = Path::new(DIR).join("0000000000000001.raftlog");
-                let bytes = read_whole(disk, &path, u64::MAX).unwrap();
-                let start = bytes.windows(64).position(|found| found == [index; 64]).unwrap();
-                let middle = wide(start + ENTRY_BYTES / 2);
-                disk.spoil(&path, middle..middle + 1).unwrap();
+                let middle = self.start_of(disk, index) + wide(ENTRY_BYTES / 2);
+                disk.spoil(&self.path(), middle..middle + 1).unwrap();
             }
             Self::Model => {
                 let mark = u64::from(index) | SimLog::UNREADABLE;
@@ -147,11 +164,92 @@ fn a_start_that_cannot_read_fails_and_cuts_nothing() {
         let (disk, opened) = kind.begin();
         drop(opened);
         disk.inject(Fault { lasting: Lasting::Always, ..Fault::next(Operation::Read, Failure::Io) });
-        assert!(kind.open(&disk).is_none(), "{kind:?}");
+        assert!(kind.open(&disk).is_err(), "{kind:?}");
 
         disk.clear_faults();
         assert_eq!(kind.open(&disk).unwrap().last(), 3, "{kind:?}");
     }
+}
+
+/// Regression: the model cut its file at a flipped bit, and so lost acknowledged entries without a word.
+#[test]
+fn a_start_reports_a_flipped_bit_before_two_synced_writes_and_cuts_nothing() {
+    for kind in Kind::BOTH {
+        // In the bytes before the first entry, in its data, and behind it.
+        for distance in [-24, -1, 100, 14_001] {
+            let (disk, opened) = kind.begin();
+            opened.append(4).unwrap();
+            opened.kill();
+            let position = kind.start_of(&disk, 1).checked_add_signed(distance).unwrap();
+            disk.flip_bit(&kind.path(), Position(position), 0).unwrap();
+
+            let report = match kind.open(&disk) {
+                Ok(opened) => opened.log.load(GROUP).unwrap().damaged.map(|(_, error)| error),
+                Err(error) => Some(error),
+            };
+            assert!(report.is_some_and(|report| report.contains("E1102")), "{kind:?}, {distance}");
+            assert!(kind.start_of(&disk, 4) > position, "{kind:?}, {distance}");
+        }
+    }
+}
+
+/// Each block in turn, also those of the last write, which may have been acknowledged.
+#[test]
+fn a_start_takes_no_bad_block_for_a_torn_tail_or_for_lost_data() {
+    for kind in Kind::BOTH {
+        for position in (0..3 * ENTRY_BYTES).step_by(BLOCK_BYTES) {
+            let (disk, opened) = kind.begin();
+            opened.kill();
+            let block: Vec<u8> = kind.bytes(&disk).into_iter().skip(position).take(BLOCK_BYTES).collect();
+            disk.spoil(&kind.path(), wide(position)..wide(position + 1)).unwrap();
+
+            match kind.open(&disk) {
+                Ok(opened) => {
+                    let loaded = opened.log.load(GROUP).unwrap();
+                    assert_eq!(loaded.span.unwrap().last, RaftIndex(3), "{kind:?}, {position}");
+                    loaded.check_readable_after(RaftIndex::ZERO).unwrap_err();
+                }
+                Err(error) => assert!(error.contains("E1109"), "{kind:?}, {position}: {error}"),
+            }
+
+            // The error passes.
+            let file = disk.open(&kind.path(), OpenMode::ReadWrite).unwrap();
+            if block.len() < BLOCK_BYTES {
+                file.truncate(wide(position)).unwrap();
+            }
+            file.write_at(Position(wide(position)), &[&block]).unwrap();
+            assert_eq!(kind.open(&disk).unwrap().last(), 3, "{kind:?}, {position}");
+        }
+    }
+}
+
+/// Regression: raft-engine read ahead into the block, and the node did not start. The model allocates no such space.
+#[test]
+fn a_bad_block_behind_the_end_of_the_log_costs_nothing() {
+    let (disk, opened) = Kind::Real.begin();
+    opened.kill();
+    let unused = Kind::Real.start_of(&disk, 3) + wide(ENTRY_BYTES + BLOCK_BYTES);
+    assert!(unused < wide(Kind::Real.bytes(&disk).len()));
+    disk.spoil(&Kind::Real.path(), unused..unused + 1).unwrap();
+    assert_eq!(Kind::Real.open(&disk).unwrap().last(), 3);
+}
+
+/// Regression: a bad block in an entry prevented the start, although a repair needs only that entry.
+#[test]
+fn a_log_opens_with_an_unreadable_entry_and_gets_rid_of_the_block_after_the_repair() {
+    let (disk, opened) = Kind::Real.begin();
+    opened.kill();
+    Kind::Real.spoil(&disk, 2);
+    let opened = Kind::Real.open(&disk).unwrap();
+    opened.log.purge().unwrap();
+    assert_eq!(opened.log.load(GROUP).unwrap().damaged.map(|(index, _)| index), Some(RaftIndex(2)));
+
+    (2..=3).for_each(|index| opened.append(index).unwrap());
+    opened.log.purge().unwrap();
+    opened.kill();
+    disk.crash(Crash::LoseUnsynced);
+    assert!(disk.files().iter().all(|path| read_whole(&disk, path, u64::MAX).is_ok()));
+    assert_eq!(Kind::Real.open(&disk).unwrap().last(), 3);
 }
 
 #[test]

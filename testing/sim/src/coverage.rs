@@ -93,6 +93,8 @@ counted! {
     StaleNode "operator.stale_node" "The cluster told a node that it knows a later start of it.",
     GroupAdded "operator.group_added" "A group was created at run time.",
     RaftLogLost "operator.raft_log_lost" "A node lost its raft log.",
+    RaftLogUnreadable "operator.raft_log_unreadable" "A bad block kept the raft log of a node closed.",
+    EntryUnreadable "operator.entry_unreadable" "The disk of a node refused to read a raft entry.",
     UnknownSessionIgnored "network.unknown_session_ignored"
         "A message from a session that the catalogue does not know was dropped.",
     MemberAdded "members.added" "A leader added a replica.",

@@ -7,11 +7,12 @@ use std::io::BufRead as _;
 use std::path::PathBuf;
 
 use tidelog_engine::encryption::{MasterKeys, key_file};
-use tidelog_engine::storage::read_whole;
+use tidelog_engine::storage::salvage::Salvage;
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_engine::storage::{File, OpenMode, Position, Storage};
 use tidelog_wire::keys::MasterKeyId;
+use tidelog_wire::lengths::narrow;
 
-use crate::evidence::FILE_BYTES_MAX;
 use crate::node::copy_of;
 
 /// A text in the keys, values and headers of records.
@@ -46,12 +47,15 @@ pub(crate) fn contains(mut bytes: &[u8], [first, rest @ ..]: Marker) -> bool {
     false
 }
 
-/// The files that contain [`MARKER`], or that cannot be searched.
+/// The files that contain [`MARKER`], or that cannot be searched. Nobody can read a bad block, so it does not count.
 #[must_use]
 pub fn marked_files(disk: &SimDisk) -> Vec<PathBuf> {
     let (disk, mut files) = (copy_of(disk, false), disk.files());
-    files
-        .retain(|path| !read_whole(&disk, path, FILE_BYTES_MAX).is_ok_and(|bytes| !contains(&bytes, MARKER)));
+    let read = |path: &PathBuf| {
+        let file = Salvage::new(disk.open(path, OpenMode::Read)?);
+        file.read(Position::ZERO, narrow(file.len()?))
+    };
+    files.retain(|path| !read(path).is_ok_and(|bytes| !contains(&bytes, MARKER)));
     files
 }
 

@@ -13,8 +13,9 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use tidelog_engine::storage::{OpenMode, Storage, read_whole};
+use tidelog_engine::storage::{OpenMode, Storage};
 
+use crate::raft_log::bad_blocks::Salvaged;
 use crate::raft_log::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, is_begun};
 
 type Numbered = (FileNumber, PathBuf);
@@ -95,8 +96,11 @@ pub(super) fn files(
 }
 
 fn holds_batch(storage: &dyn Storage, number: FileNumber, path: &Path) -> io::Result<bool> {
-    match read_whole(storage, path, u64::try_from(TAIL_BYTES_MAX).unwrap_or(u64::MAX)) {
-        Ok(bytes) => Ok(is_begun(&bytes, number)),
+    let file = storage.open(path, OpenMode::Read)?;
+    match Salvaged::read(&file, path, u64::try_from(TAIL_BYTES_MAX).unwrap_or(u64::MAX)) {
+        Ok(found) if is_begun(&found.bytes, number) => Ok(true),
+        // A bad block may hide the only batch.
+        Ok(found) => found.whole().map(|_| false),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Ok(true),
         Err(error) => Err(error),
     }

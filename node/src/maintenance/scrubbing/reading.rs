@@ -211,6 +211,7 @@ fn read_entries(
         Err(RaftLogError::Missing { .. }) => Ok((end, 0)),
         Err(
             error @ (RaftLogError::Io { .. }
+            | RaftLogError::Unreadable(_)
             | RaftLogError::Full { .. }
             | RaftLogError::Damaged { .. }
             | RaftLogError::Compacted { .. }

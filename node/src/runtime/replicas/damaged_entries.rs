@@ -79,7 +79,13 @@ impl Replicas {
             let writes = [write(&damaged, raft_log.as_ref())?];
             // The group may need this replica for the trims that free the disk.
             let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
-            Ok(engine.with_raft_reserve(|| raft_log.write(&writes, true), is_full)?)
+            engine.with_raft_reserve(|| raft_log.write(&writes, true), is_full)?;
+            if damaged.has_refusals()
+                && let Err(error) = raft_log.purge()
+            {
+                tracing::warn!("cannot replace the file of the raft log that has a bad block yet: {error}");
+            }
+            Ok(())
         })
         .await?;
         self.resume(group, replica).await;

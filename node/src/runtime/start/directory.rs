@@ -91,6 +91,7 @@ fn renew(
 ) -> Result<(), StartError> {
     let meta = format!("checkpoints/{}", GroupId::META);
     let names: &[&str] = match given_up {
+        GivenUp::Nothing => return Ok(()),
         GivenUp::Promises => &[raft_volume::LOG, "votes", &meta],
         GivenUp::Everything => &[raft_volume::LOG, "votes", "checkpoints", "logs"],
     };

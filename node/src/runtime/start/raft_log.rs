@@ -5,7 +5,10 @@
 //! - Any other damaged raft log moves to quarantine as a whole, and the node opens an empty one. In both
 //!   cases the votes file and the checkpoints then show which replicas have lost votes or entries.
 //! - If only the data of one group cannot be read, only the replica of that group does not start.
-//! - If the disk refuses to open the raft log, nothing is changed and the node does not start. That
+//! - If a bad block keeps the raft log closed, nothing is changed, because the error may pass and may have hit all nodes.
+//!   The node runs without replicas, like one that has lost its raft log. So it gives up its files only after each group
+//!   has confirmed a majority without it. If the raft log opens before that, the node restarts with it.
+//! - If the disk refuses anything else, or no other node votes, nothing is changed and the node does not start. That
 //!   is no damage, and the next start may succeed.
 //!
 //! On a full disk, opening the raft log uses the space of the disk reserve.
@@ -16,15 +19,20 @@
 //! Not here: whether the raft log continues the checkpoint (`tidelog_consensus::core`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_consensus::raft_log::{
-    EngineLogOptions, GroupLog, RaftLog, RaftLogError, Resolved, begin_after_damage,
+    EngineLogOptions, GroupLog, RaftLog, RaftLogError, Resolved, UnreadableLog, begin_after_damage,
 };
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
-use crate::runtime::config::{NodeConfig, StartError};
+use crate::runtime::config::{GivenUp, NodeConfig, Reformat, StartError};
 use crate::runtime::fatal::TimedSyncs;
+use crate::runtime::handle::NodeHandle;
+
+/// The first and the longest pause before a running node tries to open its raft log again.
+const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
 
 /// The part of the raft log that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +50,9 @@ pub(super) enum Seen {
     Read,
     /// The data is damaged.
     Damaged,
-    /// The operating system refused to read or write.
+    /// A bad block keeps the raft log closed, and other nodes vote in the meta group.
+    Unreadable,
+    /// The same on a node that no other one can help, or the operating system refused something else.
     Refused,
 }
 
@@ -50,6 +60,7 @@ impl Seen {
     const fn of(error: &RaftLogError) -> Self {
         match error {
             RaftLogError::Damaged { .. } => Self::Damaged,
+            RaftLogError::Unreadable(_) => Self::Unreadable,
             RaftLogError::Io { .. }
             | RaftLogError::Full { .. }
             | RaftLogError::Compacted { .. }
@@ -68,6 +79,8 @@ pub(super) enum RaftLogAction {
     Quarantine,
     /// Start all replicas except this one.
     Halt,
+    /// Change nothing, and start the node without its replicas.
+    Wait,
     /// Change nothing, and do not start the node.
     Refuse,
 }
@@ -98,6 +111,12 @@ pub(super) const TABLE: &[Row] = &[
         parts: &[Part::Whole],
         seen: &[Seen::Damaged],
         verdict: RaftLogAction::Quarantine,
+    },
+    Row {
+        name: "raft_log_unreadable",
+        parts: &[Part::Whole, Part::OneGroup],
+        seen: &[Seen::Unreadable],
+        verdict: RaftLogAction::Wait,
     },
     Row {
         name: "raft_log_refused",
@@ -132,34 +151,81 @@ pub(super) fn decide(part: Part, seen: Seen) -> &'static Row {
     found.unwrap_or(&HOLE)
 }
 
+/// Opens the files of the raft log as they are.
+fn attempt(config: &NodeConfig, engine: &Engine) -> Result<Arc<dyn RaftLog>, RaftLogError> {
+    let dir = engine.raft_log_dir();
+    let options = EngineLogOptions { secret: Some(config.seed), ..config.tuning.raft_log };
+    let open = || {
+        let policy = Arc::new(TimedSyncs {
+            clock: Arc::clone(&config.clock),
+            metrics: Arc::clone(&config.metrics),
+            fatal: config.fatal.clone(),
+        });
+        (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)
+    };
+    let stored = engine.with_raft_reserve(open, |error| matches!(error, RaftLogError::Full { .. }))?;
+    Ok(Arc::new(Resolved::new(stored, Arc::clone(engine.storage()), engine.dir())))
+}
+
 /// Opens the raft log of the node.
 pub(super) fn open(
     config: &NodeConfig,
     engine: &Engine,
     notes: &mut Vec<String>,
 ) -> Result<Arc<dyn RaftLog>, StartError> {
-    let dir = engine.raft_log_dir();
-    let options = EngineLogOptions { secret: Some(config.seed), ..config.tuning.raft_log };
-    let attempt = || {
-        let policy = Arc::new(TimedSyncs {
-            clock: Arc::clone(&config.clock),
-            metrics: Arc::clone(&config.metrics),
-            fatal: config.fatal.clone(),
-        });
-        let stored = (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)?;
-        let resolved = Resolved::new(stored, Arc::clone(engine.storage()), engine.dir());
-        Ok::<Arc<dyn RaftLog>, _>(Arc::new(resolved))
-    };
-    let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
-    let error = match engine.with_raft_reserve(attempt, is_full) {
+    let error = match attempt(config, engine) {
         Ok(log) => return Ok(log),
         Err(error) => error,
     };
-    let row = decide(Part::Whole, Seen::of(&error));
+    let seen = match Seen::of(&error) {
+        Seen::Unreadable if !has_other_voters(engine) => Seen::Refused,
+        seen @ (Seen::Read | Seen::Damaged | Seen::Unreadable | Seen::Refused) => seen,
+    };
+    let row = decide(Part::Whole, seen);
     tracing::warn!(row = row.name, "cannot read the raft log: {error}");
-    if row.verdict != RaftLogAction::Quarantine {
-        return Err(error.into());
+    match (row.verdict, error) {
+        (RaftLogAction::Quarantine, error) => quarantine(config, engine, &error, notes),
+        (RaftLogAction::Wait, RaftLogError::Unreadable(block)) => Ok(Arc::new(UnreadableLog(block))),
+        (_, error) => Err(error.into()),
     }
+}
+
+/// Whether the checkpoint of the meta group has a replica on this node, and a voter on another one.
+fn has_other_voters(engine: &Engine) -> bool {
+    let Ok(Some(loaded)) = engine.load_checkpoint(GroupId::META) else { return false };
+    let (members, node) = (loaded.newest.members, engine.identity().node);
+    members.replica_on(node).is_some() && !members.count_only_on(node)
+}
+
+/// Whether `raft_log` only stands for one that a bad block keeps closed.
+pub(super) fn is_unreadable(raft_log: &dyn RaftLog) -> bool {
+    raft_log.groups().is_empty()
+        && matches!(raft_log.replica(GroupId::META), Err(RaftLogError::Unreadable(_)))
+}
+
+/// Restarts a node that runs without its raft log, as soon as that opens.
+pub(super) async fn restart_when_readable(node: NodeHandle, config: NodeConfig) {
+    let mut pause = RETRY_PAUSE.0;
+    loop {
+        node.executor().sleep(pause).await;
+        let config = config.clone();
+        let opens = node.with_files(move |engine, _| attempt(&config, engine).is_ok()).await;
+        if opens.unwrap_or(false) {
+            let why = "the disk reads the raft log again".to_owned();
+            return node.demand(Reformat { given_up: GivenUp::Nothing, why });
+        }
+        pause = pause.saturating_mul(2).min(RETRY_PAUSE.1);
+    }
+}
+
+/// Moves the damaged part of the raft log to quarantine, and opens the rest.
+fn quarantine(
+    config: &NodeConfig,
+    engine: &Engine,
+    error: &RaftLogError,
+    notes: &mut Vec<String>,
+) -> Result<Arc<dyn RaftLog>, StartError> {
+    let dir = engine.raft_log_dir();
     let why = error.to_string();
     notes.push(why.clone());
     // After a failure here, moving the whole raft log may still work, because that copies nothing.
@@ -167,14 +233,14 @@ pub(super) fn open(
     let pieces = pieces.inspect_err(|error| notes.push(format!("cannot shorten the raft log: {error}")));
     if let Some(piece) = pieces.unwrap_or_default().last() {
         notes.push(format!("the raft log begins after the damage; see quarantine: {}", piece.display()));
-        match engine.with_raft_reserve(attempt, is_full) {
+        match attempt(config, engine) {
             Err(error @ RaftLogError::Damaged { .. }) => notes.push(error.to_string()),
             opened => return Ok(opened?),
         }
     }
     let moved = engine.quarantine(&dir, &why)?;
     notes.push(format!("moved the raft log to quarantine: {}", moved.piece.display()));
-    Ok(engine.with_raft_reserve(attempt, is_full)?)
+    Ok(attempt(config, engine)?)
 }
 
 /// Reads the raft log of one group. After an error, the replica of the group does not start.

@@ -18,7 +18,9 @@
 //!   (`crate::runtime::cluster::registration_step`). A single node stays readable up to its
 //!   checkpoints.
 //!
-//! There are four special cases:
+//! There are five special cases:
+//! - A bad block keeps the raft log closed. That counts as the last case above, but the logs stay closed too. The raft
+//!   log may be readable later, and its references need frames that opening could cut.
 //! - A split has left the checkpoint, and its replica has never voted. It starts once the catalogue has the group.
 //! - The directory has noted that it is retired. None of its replicas starts.
 //! - The catalogue lists another incarnation than that of the directory: the node has joined again.
@@ -36,10 +38,10 @@ use raft::eraftpb::HardState;
 use tidelog_consensus::core::{
     CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
 };
-use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, protect_references};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError, protect_references};
 use tidelog_consensus::votes::{Vote, Votes, VotesError, VotesFound};
 use tidelog_engine::directory::identity::Identity;
-use tidelog_engine::replica::{Checkpoint, Engine};
+use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine};
 use tidelog_engine::seeded;
 use tidelog_state::checkpoint::genesis_checkpoint;
 use tidelog_state::cluster::UNBOUND;
@@ -308,6 +310,7 @@ impl Disk<'_> {
         let loaded = self.engine.load_checkpoint(group).map(|loaded| loaded.map(|loaded| loaded.newest));
         let log = match raft_log::load(self.raft_log, group) {
             Ok(log) => log,
+            Err(error @ RaftLogError::Unreadable(_)) => return self.unknown(machines, group, loaded, &error),
             Err(error) => {
                 let members = loaded.ok().flatten().map(|known| known.members).unwrap_or_default();
                 return self.unreadable(machines, group, &members, &error.into());
@@ -428,6 +431,31 @@ impl Disk<'_> {
         let wanted = catalogue.group(group).and_then(|placement| placement.on(self.identity.node));
         let here = |incarnation| incarnation == UNBOUND || incarnation == self.identity.incarnation;
         group == GroupId::META || wanted.is_some_and(|(_, replica)| here(replica.incarnation))
+    }
+
+    /// Decides about a group while a bad block keeps the raft log closed. Changes no file.
+    fn unknown(
+        &self,
+        machines: &mut Machines,
+        group: GroupId,
+        loaded: Result<Option<Checkpoint>, CheckpointError>,
+        error: &RaftLogError,
+    ) -> GroupStart {
+        let replica = match loaded {
+            Ok(Some(checkpoint)) => {
+                let replica = checkpoint.members.replica_on(self.identity.node);
+                replica.filter(|replica| {
+                    group == GroupId::META || !self.is_unstarted_child(&checkpoint, *replica)
+                })
+            }
+            Ok(None) => None,
+            Err(_) => self.may_have(&machines.catalogue(), group).then_some(ReplicaId::ZERO),
+        };
+        let Some(replica) = replica else { return GroupStart::Nothing };
+        // The node needs its catalogue, and the meta group has no logs.
+        let opened = if group == GroupId::META { machines.reopen(group) } else { Ok(()) };
+        let opened = opened.map_or_else(|error| format!("; {error}"), |()| String::new());
+        GroupStart::Forgotten(replica, format!("{error}{opened}"))
     }
 
     /// Decides about a group whose data in the raft log cannot be read. The data of the other

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::placement::refuse_removal;
 use tidelog_node::runtime::{Executor, GivenUp, NodeHandle, Readiness, Reformat, Start};
@@ -482,7 +483,7 @@ impl World {
         self.join_with_new_disk(node);
     }
 
-    /// Deletes the raft log of a node. Its segments, checkpoints and votes stay.
+    /// Deletes the raft log of a node, or makes a block of it unreadable for good. Its segments, checkpoints and votes stay.
     fn lose_raft_log(&mut self, able: &[NodeId]) -> Result<(), Violation> {
         let Some(node) = self.chance.pick(able) else { return Ok(()) };
         self.trace.note(self.schedule.now(), "lose_raft_log", &[("node", node.get())]);
@@ -492,10 +493,22 @@ impl World {
         let Some(state) = self.nodes.get_mut(&node) else { return Ok(()) };
         let path = Path::new(RAFT_LOG);
         let storage = state.disk.storage();
-        // The node may have crashed before the raft log existed.
-        let removed = match storage.remove(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| storage.sync_dir(Path::new("/data/raft"))),
+        let length = storage.open(path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+        // Otherwise the node would refuse to start.
+        let has_others = state
+            .checkpoints(false)
+            .get(&GroupId::META)
+            .is_some_and(|meta| meta.members.replica_on(node).is_some() && !meta.members.count_only_on(node));
+        let removed = if length > 0 && has_others && self.chance.one_in(3) {
+            self.coverage.note(Seen::RaftLogUnreadable);
+            let position = self.chance.below(length);
+            state.disk.spoil(path, position..position + 1)
+        } else {
+            match storage.remove(path) {
+                // The node may have crashed before the raft log existed.
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                removed => removed.and_then(|()| storage.sync_dir(Path::new("/data/raft"))),
+            }
         };
         state.forgot.extend(forgot);
         state.has_lost = true;

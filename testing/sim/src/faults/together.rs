@@ -4,6 +4,7 @@
 //!   halts, and all usual checks apply. A start, a read for a follower or a scrub finds the damage.
 //! - Entries after the checkpoints are damaged on several nodes, but each on one node only. The group must heal
 //!   without an operator, and all usual checks apply.
+//! - In both cases, a third of the entries are unreadable instead.
 //! - A majority of a group loses its raft logs. The group then waits for an operator, so its replicas must
 //!   keep their files and their places in the catalogue. Such a run ends without the usual checks.
 
@@ -47,11 +48,11 @@ impl SimNode {
         Some(replica)
     }
 
-    /// Lets the disk refuse to read an entry of the raft log, until a write replaces it.
+    /// Lets the disk refuse to read an entry of the raft log, until a write replaces it. Returns the replica.
     #[must_use]
-    pub fn spoil_entry(&self, group: GroupId, index: RaftIndex) -> Option<()> {
+    pub fn spoil_entry(&self, group: GroupId, index: RaftIndex) -> Option<ReplicaId> {
         let replica = self.raft_log()?.replica(group).ok()??;
-        self.mark_entry(group, replica, index.get() | SimLog::UNREADABLE)
+        self.mark_entry(group, replica, index.get() | SimLog::UNREADABLE).map(|()| replica)
     }
 
     /// Damages what the raft log itself has of an entry.
@@ -104,7 +105,9 @@ impl World {
         } else {
             self.chance.between(span.first.get(), last.get())
         };
-        state.mark_entry(group, replica, index)?;
+        let is_unreadable = self.chance.one_in(3);
+        state.mark_entry(group, replica, if is_unreadable { index | SimLog::UNREADABLE } else { index })?;
+        self.coverage.add(Seen::EntryUnreadable, u64::from(is_unreadable));
         let fields = [("node", node.get()), ("group", group.get()), ("index", index)];
         self.trace.note(self.schedule.now(), "damage_entry", &fields);
         Some(())
@@ -128,7 +131,11 @@ impl World {
         let count = count.min(entries.len());
         for node in nodes.iter().cycle().skip(first).take(count) {
             let index = entries.swap_remove(narrow(self.chance.below(wide(entries.len()))));
-            let replica = self.nodes.get(node).and_then(|state| state.damage_entry(group, index));
+            // An unreadable reference does not tell its term, so the next entry must.
+            let is_unreadable = self.chance.one_in(3) && self.has_next_of_same_term(*node, group, index);
+            let damage = if is_unreadable { SimNode::spoil_entry } else { SimNode::damage_entry };
+            let replica = self.nodes.get(node).and_then(|state| damage(state, group, index));
+            self.coverage.add(Seen::EntryUnreadable, u64::from(is_unreadable));
             if let Some(replica) = replica {
                 self.focused.damaged.entry((group, replica)).or_default().push(index);
             }
@@ -137,6 +144,13 @@ impl World {
         }
         self.coverage.add(Seen::UncoveredEntriesDamaged, u64::from(count > 1));
         true
+    }
+
+    fn has_next_of_same_term(&self, node: NodeId, group: GroupId, index: RaftIndex) -> bool {
+        let log = self.nodes.get(&node).and_then(|state| state.raft_log()?.load(group).ok());
+        log.is_some_and(|log| {
+            log.term(index).is_some() && log.term(index) == log.term(RaftIndex(index.get() + 1))
+        })
     }
 
     /// Checks that a replica on `node` has given up its repair only if the other nodes lack one of its damaged entries.

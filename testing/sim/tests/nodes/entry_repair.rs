@@ -1,14 +1,19 @@
 //! Damaged raft entries after the checkpoint, which other replicas supply (`docs/design/recovery.md`).
 
+use std::path::Path;
+
 use tidelog_consensus::core::HaltReason;
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::defects::{Defect, play};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation};
+use tidelog_engine::storage::{OpenMode, Position, read_whole};
+use tidelog_node::runtime::GivenUp;
 use tidelog_wire::ids::{RaftIndex, ReplicaId};
 
 use super::write_once::{LOGS, Written};
 use super::*;
 
+const RAFT_LOG: &str = "/data/raft/sim.log";
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// Where a node has the batches of its entries.
@@ -163,6 +168,92 @@ fn a_replica_that_cannot_read_the_only_intact_copy_gives_nothing_up() {
         disk.storage().remove(&marks.unwrap()).unwrap();
         cluster.heals(&mut tail).await;
     });
+}
+
+impl Cluster {
+    /// Makes the last write of the raft log unreadable on a stopped node. Returns the content of the file.
+    fn spoil_raft_log(&self, number: usize) -> Vec<u8> {
+        let (disk, path) = (&self.nodes[number].disk, Path::new(RAFT_LOG));
+        let content = read_whole(disk, path, u64::MAX).unwrap();
+        let end = u64::try_from(content.len()).unwrap();
+        disk.spoil(path, end - 1..end).unwrap();
+        content
+    }
+
+    /// Lets the disk read that `content` again.
+    fn end_read_error(&self, number: usize, content: &[u8]) {
+        let file = self.nodes[number].disk.storage().open(Path::new(RAFT_LOG), OpenMode::ReadWrite).unwrap();
+        file.truncate(0).unwrap();
+        file.write_at(Position::ZERO, &[content]).unwrap();
+    }
+
+    fn demanded(&self, number: u64) -> Option<GivenUp> {
+        self.node(number).watch_reformat().borrow().as_ref().map(|reformat| reformat.given_up)
+    }
+
+    /// Restarts a node as a server does, once the node demands it.
+    async fn restart_on_demand(&mut self, number: u64, given_up: GivenUp) {
+        self.wait("the node demands a restart", |cluster| cluster.demanded(number).is_some()).await;
+        assert_eq!(self.demanded(number), Some(given_up));
+        self.kill(number);
+        self.nodes[usize::try_from(number).unwrap()].start = Start::Rejoin { given_up };
+        self.start(number).await;
+    }
+}
+
+/// Regression: a node with a bad block in its raft log never started again. Here only that node and a stopped one have
+/// the last record, so it must neither vote nor give up its files before the other one is back.
+#[test]
+fn a_node_with_an_unreadable_raft_log_joins_again_once_the_others_have_its_data() {
+    for stored in BOTH {
+        cluster(stored).play(async |cluster| {
+            let mut tail = cluster.begin_with_tail(&[]).await;
+            let group = tail.written.group;
+            cluster.kill(2);
+            cluster.append_next(&mut tail.written).await;
+            cluster.kill(0);
+            cluster.kill(1);
+            cluster.spoil_raft_log(0);
+            cluster.start_these(&[0, 2]).await;
+            let waits =
+                |cluster: &Cluster| cluster.demanded(0).is_none() && cluster.node(2).leader(group).is_none();
+            cluster.throughout(Duration::from_secs(20), "the group waits for node 1", waits).await;
+
+            cluster.start(1).await;
+            cluster.restart_on_demand(0, GivenUp::Promises).await;
+            cluster.append_next(&mut tail.written).await;
+            cluster.wait_for_values(&tail.written).await;
+            cluster.wait("a replica runs", |cluster| cluster.running_replica(0, group).is_some()).await;
+            assert_ne!(cluster.running_replica(0, group), tail.replicas[0]);
+        });
+    }
+}
+
+/// A fault of a storage network hits all nodes. No node may give up its raft log, or change a segment.
+#[test]
+fn nodes_that_all_cannot_read_their_raft_logs_continue_unharmed_after_the_error() {
+    for stored in BOTH {
+        cluster(stored).play(async |cluster| {
+            let mut tail = cluster.begin_with_tail(&ALL).await;
+            cluster.kill_and_damage(&tail, [&[], &[], &[]]);
+            let contents = ALL.map(|number| cluster.spoil_raft_log(number));
+            let segments =
+                |cluster: &Cluster| cluster.nodes[0].disk.fingerprint_of(&|path| path.starts_with(LOGS));
+            let before = segments(cluster);
+            cluster.start_these(&[0, 1, 2]).await;
+            let all_wait = |cluster: &Cluster| (0..NODES).all(|number| cluster.demanded(number).is_none());
+            cluster.throughout(Duration::from_secs(40), "all nodes wait", all_wait).await;
+            assert_eq!(segments(cluster), before, "{stored:?}");
+
+            ALL.iter().for_each(|number| cluster.end_read_error(*number, &contents[*number]));
+            let all_read = |cluster: &Cluster| (0..NODES).all(|number| cluster.demanded(number).is_some());
+            cluster.wait("all nodes have read their raft logs", all_read).await;
+            for number in 0..NODES {
+                cluster.restart_on_demand(number, GivenUp::Nothing).await;
+            }
+            cluster.heals(&mut tail).await;
+        });
+    }
 }
 
 /// Opening a log cuts all frames behind a damaged one. Here that includes the only intact copy of a batch.

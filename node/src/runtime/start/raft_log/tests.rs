@@ -5,14 +5,16 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use tidelog_consensus::core::Role;
+use tidelog_consensus::raft_log::{SimLog, SimLogOptions};
 use tidelog_engine::directory::raft_volume::moves;
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_state::checkpoint::genesis_checkpoint;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::versions::GENESIS_VERSION;
-use tidelog_wire::ids::{Incarnation, TimestampMs};
+use tidelog_wire::ids::{Incarnation, NodeId, TimestampMs};
 
 use super::super::directory::engine_options;
 use super::*;
@@ -64,8 +66,13 @@ fn pieces(data: &Path, origin: &str) -> usize {
     names.iter().filter(|found| found.name.ends_with(&format!("-{origin}.piece"))).count()
 }
 
-const SCENARIOS: &[&str] =
-    &["raft_log_read", "raft_log_damaged", "raft_log_refused", "raft_log_of_a_group_lost"];
+const SCENARIOS: &[&str] = &[
+    "raft_log_read",
+    "raft_log_damaged",
+    "raft_log_unreadable",
+    "raft_log_refused",
+    "raft_log_of_a_group_lost",
+];
 
 #[tokio::test]
 async fn raft_log_read() {
@@ -100,6 +107,45 @@ async fn raft_log_refused() {
     // Nothing was changed: with the file back in its place the node is what it was.
     OsStorage.remove_dir(&mark).unwrap();
     OsStorage.rename(&away, &mark).unwrap();
+    let node = Node::start(config).await.unwrap();
+    assert_eq!(halted(&node), []);
+    node.abandon().await;
+}
+
+/// The same node, whose raft log does not open because of a bad block.
+fn with_bad_block(config: &NodeConfig) -> NodeConfig {
+    let mut config = config.clone();
+    config.open_raft_log = |_, _, _, _| {
+        let (disk, path) = (SimDisk::new(1), Path::new("/raft/sim.log"));
+        let open = || SimLog::open(disk.storage(), Path::new("/raft"), SimLogOptions::default());
+        drop(open());
+        disk.storage().open(path, OpenMode::ReadWrite).unwrap().write_at(Position(0), &[b"data"]).unwrap();
+        disk.spoil(path, 0..1).unwrap();
+        Ok(Arc::new(open()?))
+    };
+    config
+}
+
+/// Regression: a node of a cluster never started again after a bad block in its raft log.
+#[tokio::test]
+async fn raft_log_unreadable() {
+    let (_dir, config) = served().await;
+    let engine = Engine::open(config.storage.clone(), &config.data_dir, engine_options(&config)).unwrap();
+    let voters = [config.node, NodeId(8), NodeId(9)];
+    engine.write_checkpoint(&genesis_checkpoint(GroupId::META, &voters, &[GROUP])).unwrap();
+    drop(engine);
+    let node = Node::start(with_bad_block(&config)).await.unwrap();
+    assert!(node.needs_rejoin());
+    assert_eq!(halted(&node), [GroupId::META, GROUP]);
+    assert!(node.recovery_notes().iter().any(|note| note.contains("E1109")));
+    node.abandon().await;
+}
+
+#[tokio::test]
+async fn a_single_node_refuses_to_start_until_its_bad_block_is_readable() {
+    let (_dir, config) = served().await;
+    let error = Node::start(with_bad_block(&config)).await.unwrap_err();
+    assert!(error.to_string().starts_with("E1109"), "{error}");
     let node = Node::start(config).await.unwrap();
     assert_eq!(halted(&node), []);
     node.abandon().await;
@@ -148,7 +194,7 @@ async fn where_one_replica_is_forgotten_none_runs() {
 #[test]
 fn every_sight_meets_exactly_one_row_and_every_row_has_its_scenario() {
     for part in [Part::Whole, Part::OneGroup] {
-        for seen in [Seen::Read, Seen::Damaged, Seen::Refused] {
+        for seen in [Seen::Read, Seen::Damaged, Seen::Unreadable, Seen::Refused] {
             let rows = TABLE.iter().filter(|row| row.holds(part, seen)).count();
             assert_eq!(rows, 1, "{part:?}, {seen:?}");
         }
