@@ -295,13 +295,16 @@ impl LogShared {
     }
 
     /// Marks a hole as damaged. If its bytes were unreadable, `said` has the disk error, and the
-    /// hole is only logged: the error may be temporary, but the mark would be permanent.
+    /// hole is only noted as refused: the error may be temporary, but the mark would be permanent.
     pub(crate) fn mark_hole(&self, hole: &Hole, said: Option<&str>) {
         let range = &hole.offsets;
         match said {
             None => self.mark_damaged(range.clone()),
             Some(said) => {
                 tracing::warn!(log = %self.id, start = %range.start, end = %range.end, said, "the disk cannot read these offsets");
+                if !range.is_empty() {
+                    self.refusals.note(range.clone());
+                }
             }
         }
     }

@@ -12,6 +12,7 @@
 //! | `combining_queue`, `locks` | a queue whose producers do the work themselves |
 //! | `waiters` | callers that wait for the result of a proposal |
 //! | `published` | publishes what the threads know |
+//! | `retries` | the failures of apply that a restarted replica has not overcome yet |
 
 pub(super) mod apply_queue;
 pub(super) mod apply_thread;
@@ -25,6 +26,7 @@ pub(super) mod log_reader;
 pub(super) mod pool;
 pub(super) mod published;
 pub(super) mod raft_thread;
+mod retries;
 pub(super) mod waiters;
 pub(super) mod writer;
 pub(super) mod writer_queue;

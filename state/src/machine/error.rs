@@ -33,7 +33,7 @@ pub enum ApplyError {
     /// A batch could not be written.
     #[error(
         "E1262 group {group}, log {log}: cannot write the batch of entry {index}: {source}; apply of the group has \
-         stopped on this node and is retried automatically: free disk space, or move the data to a working disk"
+         stopped on this node and is retried automatically: if it fails again, check the disk for errors and free space"
     )]
     CannotWrite { group: GroupId, log: LogId, index: RaftIndex, source: AppendError },
     /// A log could not be opened, trimmed or closed.

@@ -25,7 +25,8 @@ use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
 use crate::segment::walk::Expected;
 use crate::storage::Position;
-use crate::storage::io_errors::{is_full, is_not_opened, is_refusal};
+use crate::storage::io_errors::{is_full, is_not_opened};
+use crate::storage::salvage::Salvage;
 
 /// Embedded logs preallocate as many bytes of zeros as they have frames, within these bounds. The
 /// file of a rarely used log stays small, and a busy log preallocates rarely.
@@ -84,7 +85,8 @@ impl LogWriter {
     /// Seals the active segment with index and footer. The next append begins a new one.
     ///
     /// If some frames cannot be read or verified now, the segment ends without index and footer.
-    /// They are written later: by the check on first use after a start, or when the file is needed
+    /// The first such frame is reported as by any read, so that a replica repairs it.
+    /// Index and footer are written later: by the check on first use after a start, or when the file is needed
     /// ([`Engine::segment_files`](crate::replica::Engine::segment_files)).
     ///
     /// Under consensus nothing is synced here. The [`SyncJob`](super::sync::SyncJob) of the next
@@ -115,7 +117,7 @@ impl LogWriter {
             self.shared.sync_dir().map_err(|error| self.not_synced(error))?;
         }
         let seal = self.seal_of(active).map_err(|error| self.file_failed(&path, "sum up", error))?;
-        if let Some(seal) = &seal {
+        if let Ok(seal) = &seal {
             self.put(position, &[&seal.bytes])?;
         }
         let sealed_len = seal.as_ref().map_or(position.get(), |seal| seal.sealed_len);
@@ -132,7 +134,7 @@ impl LogWriter {
             return Err(AppendError::Fenced { log: self.shared.id });
         }
         self.shared.holds(facts.fill())?;
-        facts.max_timestamp = seal.map(|seal| seal.max_timestamp);
+        facts.max_timestamp = seal.as_ref().ok().map(|seal| seal.max_timestamp);
         facts.writes = facts.writes.wrapping_add(1);
         facts.unsynced = Some(file);
         if embedded {
@@ -151,6 +153,9 @@ impl LogWriter {
         drop(syncing);
         if embedded {
             self.shared.grown(Visible::Durable, end);
+        }
+        if let Err(bad) = seal {
+            self.report_damage_at(bad);
         }
         Ok(())
     }
@@ -199,8 +204,8 @@ impl LogWriter {
     }
 
     /// The index and the footer of the active segment, computed from verified frames. After a
-    /// restart this reads all of them. `None` if a frame does not verify or cannot be read.
-    fn seal_of(&self, active: &Active) -> io::Result<Option<Seal>> {
+    /// restart this reads all of them. If a frame does not verify or cannot be read, returns its offset instead.
+    fn seal_of(&self, active: &Active) -> io::Result<Result<Seal, Offset>> {
         let tag = self.shared.tag;
         let seal = |summary: &Summary| Seal {
             bytes: summary.seal_bytes(tag),
@@ -208,18 +213,14 @@ impl LogWriter {
             max_timestamp: summary.max_timestamp,
         };
         if let Some(known) = active.segment.facts().summary.as_ref().filter(|known| known.verified) {
-            return Ok(Some(seal(known)));
+            return Ok(Ok(seal(known)));
         }
-        let file = active.file.as_ref();
-        let walked = segment::read_header(file).and_then(|header| {
-            let begin = header.map(|header| Expected { offset: header.base, chain: header.chain_start });
-            begin.map(|begin| Summary::of_file(file, tag, begin, active.position.get())).transpose()
-        });
-        let found = match walked {
-            Err(error) if !is_refusal(&error) => return Err(error),
-            Err(_) => None,
-            Ok(found) => found.map(|(summary, _)| summary),
-        };
+        let file = Salvage::new(Arc::clone(&active.file));
+        let header = segment::read_header(&file)?;
+        let begin = header.map(|header| Expected { offset: header.base, chain: header.chain_start });
+        let walked = begin.map(|begin| Summary::of_file(&file, tag, begin, active.position.get()));
+        let found = walked.transpose()?.map(|(summary, _)| summary);
+        let verified_end = found.as_ref().map_or(active.segment.base, |found| found.end);
         let place = self.place();
         let whole = found.filter(|found| {
             (found.end_position, found.end, found.chain) == (place.position, place.end, place.chain)
@@ -227,7 +228,7 @@ impl LogWriter {
         if whole.is_none() {
             tracing::warn!(log = %self.shared.id, path = %active.segment.path().display(), "some frames of this segment cannot be read or verified; it ends without an index and is sealed later, when its file is needed or first used after a start");
         }
-        Ok(whole.as_ref().map(seal))
+        Ok(whole.as_ref().map(seal).ok_or(verified_end))
     }
 
     /// Writes a marker after the last frame. It records that everything before it is durable.

@@ -22,7 +22,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tidelog_consensus::core::{Input, Role};
+use tidelog_consensus::core::{GroupStatus, HaltReason, Input, Role};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::member_state::RECENT;
@@ -69,6 +69,12 @@ impl NodeHandle {
     pub fn apply_hangs(&self) -> Option<ApplyHangs> {
         let pause = self.shared.published.apply_pause(self.shared.clock.now());
         (pause >= VALID).then_some(ApplyHangs(pause))
+    }
+
+    /// Why apply has halted this replica, until a restart has applied and written what it failed on.
+    #[must_use]
+    pub fn retried_failure(&self, status: &GroupStatus) -> Option<HaltReason> {
+        self.shared.published.retries.reason(status)
     }
 
     /// How far this node can rely on its catalogue now. Call it before [`NodeHandle::catalogue`].

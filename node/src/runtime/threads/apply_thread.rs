@@ -342,6 +342,7 @@ impl ApplyThread {
         self.state.installs.remove(&group);
         self.state.leading.remove(&group);
         self.published.forget(group);
+        self.published.retries.closed(group);
         self.machines.closed_logs(group)
     }
 
@@ -463,7 +464,12 @@ impl ApplyThread {
     }
 
     fn halt(&self, group: GroupId, error: &ReplicaError) {
-        self.raft.push_input(Input::Halt { group, reason: error.halt_reason(group) });
+        let reason = error.halt_reason(group);
+        if let Some(status) = self.published.status(group) {
+            let applied = self.machines.applied(group).unwrap_or_default();
+            self.published.retries.failed(&status, applied.index, reason.clone());
+        }
+        self.raft.push_input(Input::Halt { group, reason });
     }
 
     /// Closes the group, then lets the checkpointer install the snapshot. That may move thousands

@@ -16,6 +16,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tokio::sync::watch;
 
+use super::retries::Retries;
 use crate::mutex::locked;
 
 /// The replicas of a node, by group.
@@ -29,6 +30,7 @@ pub(in crate::runtime) struct Published {
     /// The number of the newest event in the catalogue.
     pub(in crate::runtime) last_event: watch::Sender<u64>,
     applied: Mutex<BTreeMap<GroupId, watch::Sender<RaftIndex>>>,
+    pub(in crate::runtime) retries: Retries,
     /// When apply began its last input, in milliseconds of the node's clock. `u64::MAX` before the first one.
     apply_began_ms: AtomicU64,
     /// The current election timeout in milliseconds.
@@ -47,6 +49,7 @@ impl Published {
             last_event: watch::Sender::new(catalogue.last_event()),
             catalogue: watch::Sender::new(catalogue),
             applied: Mutex::default(),
+            retries: Retries::default(),
             apply_began_ms: AtomicU64::new(u64::MAX),
             election_timeout_ms: AtomicU64::new(0),
             stopping: watch::Sender::new(false),

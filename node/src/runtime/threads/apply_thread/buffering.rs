@@ -68,7 +68,17 @@ impl ApplyThread {
         if worst == Flushed::NotYet {
             // Only checkpoints free the space of removed records, and they need these frames.
             self.checkpointer.send(CheckpointerInput::MakeSpace).unwrap_or_default();
+        } else {
+            self.forget_overcome_failures();
         }
+    }
+
+    /// Call it when no applied frame waits in a buffer.
+    fn forget_overcome_failures(&self) {
+        self.published.retries.forget_overcome(|group| {
+            let running = self.published.status(group).filter(|status| status.halted.is_none())?;
+            Some((self.machines.applied(group)?.index, running.last))
+        });
     }
 
     /// Writes the buffers of `group`. Halts its replica if the disk fails.
