@@ -182,6 +182,12 @@ impl DataDirectory {
         self.core.retention.naming(log)
     }
 
+    /// Whether a log that is not open may have files: a checkpoint names it, or the start has found it. Reads no file.
+    #[must_use]
+    pub fn may_have_files(&self, log: LogId) -> bool {
+        self.core.retention.is_unopened(log) || !self.checkpoints_naming(log).is_empty()
+    }
+
     /// Locks the directory, raises its boot epoch durably and lists its contents. The engine that
     /// opens it recovers what is its own and then calls [`DataDirectory::opened`] with the
     /// stopwatch.

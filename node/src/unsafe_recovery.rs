@@ -36,6 +36,7 @@
 //! Not here: the command and its confirmation (`tidelog cluster recover --accept-loss`).
 
 mod action;
+pub mod dropped;
 pub mod evidence;
 mod intact;
 pub mod majority;

@@ -37,13 +37,22 @@ impl Records<'_> {
             end: bad.offsets.end,
             refused: bad.refused,
         });
-        let Verified { next, bytes, contents, compacted: (keys, tombstones), .. } = verified;
+        let Verified { next, bytes, contents, compacted: (keys, tombstones), dropped_offsets, .. } = verified;
         // Only replicas that have reached the goal must be equal.
         let goal = self.context.open()?.compaction_goal(log).unwrap_or_default();
         let has_reached = keys == goal.keys && tombstones == goal.tombstones;
         let (compacted_to, tombstones_to) =
             if has_reached { (keys, tombstones) } else { (Offset::ZERO, Offset::ZERO) };
         let bad = bad.collect();
-        Ok(VerifiedPart { next, high_watermark, bytes, compacted_to, tombstones_to, contents, bad })
+        Ok(VerifiedPart {
+            next,
+            high_watermark,
+            bytes,
+            compacted_to,
+            tombstones_to,
+            contents,
+            bad,
+            dropped_offsets,
+        })
     }
 }

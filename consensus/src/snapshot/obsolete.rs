@@ -19,9 +19,11 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
 
 use tidelog_engine::replica::Engine;
-use tidelog_engine::storage::{read_whole, replace_file};
+use tidelog_engine::storage::{Storage, read_whole, replace_file};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
@@ -99,6 +101,21 @@ pub fn forget_obsolete(engine: &Engine) -> Result<(), SnapshotError> {
         staging.storage.sync_dir(staging.dir()).map_err(unsynced(staging.dir()))?;
     }
     Ok(())
+}
+
+/// The first offset of each log that is not obsolete, for all groups in `data_dir`. Only reads, and leaves out a group whose
+/// record cannot be read.
+#[must_use]
+pub fn obsolete_ends(storage: &Arc<dyn Storage>, data_dir: &Path) -> BTreeMap<LogId, Offset> {
+    let mut ends = BTreeMap::new();
+    for group in staged_groups(storage.as_ref(), data_dir) {
+        let staging = Staging::new(Arc::clone(storage), data_dir, group);
+        for (log, end) in recorded(&staging).unwrap_or_default().logs {
+            let known: &mut Offset = ends.entry(log).or_default();
+            *known = end.max(*known);
+        }
+    }
+    ends
 }
 
 /// The records that may be missing in the files of the logs. None if the record of them cannot be read.

@@ -276,6 +276,11 @@ impl FileRetention {
             .collect()
     }
 
+    /// Whether the log was found on disk and has not been opened.
+    pub(crate) fn is_unopened(&self, log: LogId) -> bool {
+        locked(&self.state).unopened.contains(&log)
+    }
+
     pub(crate) fn found_on_disk(&self, logs: &[LogId]) {
         locked(&self.state).unopened.extend(logs);
     }

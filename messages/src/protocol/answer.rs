@@ -179,6 +179,8 @@ pub struct VerifiedPart {
     pub contents: u64,
     /// Ranges that this node cannot read, in ascending order.
     pub bad: Vec<BadRange>,
+    /// Number of offsets that this node has dropped to make space for a snapshot. They are not verified, and not in `bad`.
+    pub dropped_offsets: u64,
 }
 
 /// A range of offsets that a node cannot read.

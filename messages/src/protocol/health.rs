@@ -517,6 +517,8 @@ pub struct ReplicaReport {
     pub halted: Option<String>,
     /// Whether it has stopped because it lost entries or votes.
     pub lost_state: bool,
+    /// Whether it waits for its first snapshot, and its node has no old files of the group's logs.
+    pub is_empty: bool,
 }
 
 /// A log with ranges that one node cannot read.

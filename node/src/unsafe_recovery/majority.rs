@@ -46,6 +46,7 @@ use tidelog_state::splits::{TERMS_SKIPPED, is_first_checkpoint};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, TimestampMs};
 
 use super::action::Action;
+use super::dropped::{Trim, trims};
 use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::splits::{has_run_elsewhere, placed_replica};
@@ -86,6 +87,8 @@ pub struct Left {
     pub moved_to: Option<PathBuf>,
     /// The old raft log in quarantine, if the recovery has discarded entries of it.
     pub old_raft_log: Option<PathBuf>,
+    /// The trims that the operator must run, because this node has dropped these records. Set only after the recovery.
+    pub trims: Vec<Trim>,
 }
 
 /// The state of a stopped node's replicas, for the comparison with another node. Locks the
@@ -216,6 +219,7 @@ pub fn accept(
         left.old_raft_log = Some(engine.quarantine(&engine.raft_log_dir(), super::WHY)?.piece);
         renew_raft_log(storage, &engine, &forgotten)?
     };
+    left.trims = trims(&engine, &state);
     state.write(&engine, &raft_log, newest)?;
     Ok(left)
 }

@@ -17,6 +17,7 @@ use tidelog_engine::offline::{self, Finding, NotJudged, Target, Unjudged, Verifi
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_messages::protocol::Level;
+use tidelog_node::unsafe_recovery::dropped::take_dropped;
 use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
 use tidelog_state::checkpoint::Uncovered;
 use tidelog_wire::ids::{GroupId, LogId};
@@ -215,9 +216,10 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
         Err(error) => return report.add(failed("the segments", error, "Check the disk.")),
     };
     let bar = progress::bytes(target.bytes(), "verifying");
-    let verified = offline::verify(&OsStorage, &target, &mut |bytes| bar.inc(bytes));
+    let mut verified = offline::verify(&OsStorage, &target, &mut |bytes| bar.inc(bytes));
     bar.finish_and_clear();
     report.checked.push("segments");
+    note_dropped(&target, &mut verified.damage, report);
     note_tails(&target, &verified, survey, report);
     let line = |found: &Finding| {
         let name = found.log.and_then(|log| Some((survey?.channels.get(&log.generation)?, log.partition)));
@@ -265,6 +267,17 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
             let found = Diagnosis::new(Kind::DamagedFiles, Level::Degraded, summary, next);
             report.add(found.because(damage.into_iter().map(line)).risking("None so far. Check the disk."));
         }
+    }
+}
+
+/// Notes the records that the node has dropped on purpose, and removes them from `damage`.
+fn note_dropped(target: &Target, damage: &mut Vec<Finding>, report: &mut Report) {
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let count = take_dropped(&storage, target, damage).len();
+    if count > 0 {
+        report.notes.push(format!(
+            "the node has dropped {count} ranges of obsolete records, which is no damage: it needs the space for a snapshot"
+        ));
     }
 }
 

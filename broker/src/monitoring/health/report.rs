@@ -47,7 +47,7 @@ impl Monitoring<'_> {
             absent_ms: absences
                 .map(|(node, time)| (node, time.as_millis().try_into().unwrap_or(0)))
                 .collect(),
-            replicas: statuses.iter().map(|status| replica(status, &connected, hangs)).collect(),
+            replicas: statuses.iter().map(|status| replica(handle, status, &connected, hangs)).collect(),
             connected: connected.into_iter().filter(|other| *other != node).collect(),
             damaged: ranges_of(handle.readers().damaged_logs(), |log| Some(handle.reader(log)?.damage())),
             unreadable: ranges_of(handle.readers().refused_logs(), |log| {
@@ -189,7 +189,12 @@ pub(super) fn stalled_task(stall: &Stall) -> StalledTask {
     StalledTask { task: stall.task.to_owned(), error: stall.to_string() }
 }
 
-fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>, hangs: Option<ApplyHangs>) -> ReplicaReport {
+fn replica(
+    handle: &NodeHandle,
+    status: &GroupStatus,
+    connected: &BTreeSet<NodeId>,
+    hangs: Option<ApplyHangs>,
+) -> ReplicaReport {
     // The clock of a hibernated group stands still, so its peers look active after their connection has ended.
     let is_heard = |peer: &PeerStatus| !peer.learner && peer.active && connected.contains(&peer.node);
     let heard = || status.peers.iter().filter(|peer| is_heard(peer));
@@ -216,6 +221,7 @@ fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>, hangs: Option<App
         in_sync: nodes(&|peer| is_heard(peer) && has_all(peer)),
         halted: status.halted.as_ref().map(ToString::to_string).or_else(|| Some(hangs?.to_string())),
         lost_state: status.halted.as_ref().is_some_and(HaltReason::lost_state),
+        is_empty: handle.is_empty_replica(status),
     }
 }
 

@@ -76,6 +76,7 @@ impl World {
                 in_sync,
                 halted: None,
                 lost_state: false,
+                is_empty: false,
             })
         };
         let report = |node| NodeReport {
@@ -343,6 +344,24 @@ fn damage_is_a_loss_only_where_every_replica_has_reported_it() {
 
     world.reports.remove(&NodeId(2));
     assert_eq!(world.judge().1, [""; 0], "the node that does not answer may have them");
+}
+
+/// Regression: an empty learner counted as a copy of the damaged records, and the verdict advised to wait for a repair from it.
+#[test]
+fn an_empty_replica_is_no_copy_of_damaged_records() {
+    let mut world = World::new(None);
+    world.damage(0, 0, 18);
+    world.damage(1, 0, 18);
+    assert_eq!(world.found(), [(FindingKind::DamagedRange, Level::Degraded)]);
+
+    for replica in &mut world.node(2).replicas {
+        (replica.role, replica.is_empty) = (ReplicaRole::Learner, true);
+    }
+
+    let (health, losses) = world.judge();
+    let damage = health.findings.iter().find(|one| one.kind == FindingKind::DamagedRange).unwrap();
+    assert_eq!((damage.level, losses.len()), (Level::Unavailable, 1));
+    assert!(matches!(&damage.next, NextStep::Person { task } if task.contains("--to 18")), "{damage:?}");
 }
 
 /// Regression: consumers of a single replica failed at a bad sector, and the verdict was healthy.

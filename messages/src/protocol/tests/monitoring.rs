@@ -105,6 +105,7 @@ fn report() -> NodeReport {
             in_sync: vec![NodeId(1)],
             halted: Some("E1271".to_owned()),
             lost_state: true,
+            is_empty: true,
         }],
         damaged: vec![DamagedLog { log: LOG, ranges }],
         unreadable: vec![DamagedLog { log: LOG, ranges: Vec::new() }],

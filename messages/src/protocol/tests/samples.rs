@@ -234,6 +234,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
             tombstones_to: Offset(5),
             contents: 77,
             bad: vec![BadRange { start: Offset(2), end: Offset(4), refused: Some("E0111".to_owned()) }],
+            dropped_offsets: 1,
         })),
         Ok(Answer::Settings(vec![SettingInfo {
             name: "retention.ms".to_owned(),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use tidelog_consensus::core::{Input, Members};
+use tidelog_consensus::core::{GroupStatus, Input, Members, Role};
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
 use tidelog_messages::protocol::Transfer;
@@ -25,6 +25,18 @@ impl NodeHandle {
     #[must_use]
     pub fn transfers(&self) -> Vec<Transfer> {
         self.shared.snapshots.transfers.running()
+    }
+
+    /// Whether this replica has no record at all. One that waits for its first snapshot may still reuse old files.
+    #[must_use]
+    pub fn is_empty_replica(&self, status: &GroupStatus) -> bool {
+        if status.role != Role::Learner || !status.members.is_empty() {
+            return false;
+        }
+        let Ok((engine, _)) = self.files() else { return false };
+        let catalogue = self.catalogue();
+        let mut logs = catalogue.channels().flat_map(|channel| channel.logs_on(status.group));
+        !logs.any(|log| engine.may_have_files(log))
     }
 
     /// Runs `work` where it may block its thread. It continues if the caller stops waiting, and the end of the

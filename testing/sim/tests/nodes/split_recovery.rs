@@ -1,6 +1,7 @@
 //! Unsafe recoveries of a node that has stopped at each step of a split. `copies` has backups, restores and imports.
 
 mod copies;
+mod dropped;
 mod obsolete;
 mod other_groups;
 mod real_files;

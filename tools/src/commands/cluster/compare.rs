@@ -2,8 +2,8 @@
 //!
 //! Equal chains at one offset prove equal histories. So the command asks every replica for its
 //! chain at the smallest log end of all replicas. This reads nothing from disk. A replica that is
-//! behind only lowers the offset. A replica that does not answer is listed, and is not a
-//! difference.
+//! behind lowers the offset. The output says so, but it is no error, because followers always lag
+//! while producers write. A replica that does not answer is listed, and is not a difference.
 //!
 //! Chains do not show damaged bytes. With `--deep` every node also reads and verifies its replicas,
 //! see `bytes`.
@@ -44,11 +44,22 @@ pub(crate) struct Compared {
     differ: Vec<Difference>,
     /// Replicas that could not be compared, with the reason.
     missing: Vec<Missing>,
+    /// Replicas that end before another replica of their log.
+    behind: Vec<Behind>,
     /// The result of `--deep`.
     verified: Option<Bytes>,
     /// The command that verifies the bytes, if this one did not.
     #[serde(skip)]
     reads_bytes: &'static str,
+}
+
+/// Offsets that a replica lacks, and another one has.
+#[derive(Debug, Serialize)]
+struct Behind {
+    log: String,
+    node: NodeId,
+    start: Offset,
+    end: Offset,
 }
 
 /// A log whose replicas differ.
@@ -72,6 +83,7 @@ impl Answer for Compared {
         for missing in &self.missing {
             lines.push(format!("log {}: not compared on {}: {}", missing.log, missing.side, missing.why));
         }
+        lines.extend(self.behind_line());
         match &self.verified {
             Some(bytes) => lines.extend(bytes.lines()),
             None => lines.push(format!(
@@ -93,6 +105,25 @@ impl Compared {
     /// Number of replicas that could not be compared.
     pub(crate) const fn not_compared(&self) -> usize {
         self.missing.len()
+    }
+
+    /// Notes the replicas of a log that do not reach the largest of these `ends`.
+    fn note_behind(&mut self, name: &str, ends: &[(NodeId, Offset)]) {
+        let end = ends.iter().map(|(_, end)| *end).max().unwrap_or_default();
+        for &(node, start) in ends.iter().filter(|(_, own)| *own < end) {
+            self.behind.push(Behind { log: name.to_owned(), node, start, end });
+        }
+    }
+
+    /// Counts the replicas that are behind, and names the one that lacks most.
+    fn behind_line(&self) -> Option<String> {
+        let Behind { log, node, start, end } =
+            self.behind.iter().max_by_key(|one| one.end.get() - one.start.get())?;
+        Some(format!(
+            "replicas that are behind: {}; their logs were compared only up to the shortest replica; node {node} lacks \
+             most: offsets {start}..{end} of log {log}",
+            self.behind.len()
+        ))
     }
 
     /// One line for each log whose replicas differ.
@@ -161,7 +192,10 @@ async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -
     let mut asked = Vec::new();
     for (channel, partition) in partitions(channels) {
         let name = format!("{}/{}", channel.name, partition.log.partition);
-        let common = common(&name, partition, nodes, &mut compared.missing);
+        let ends = ends(&name, partition, nodes, &mut compared.missing);
+        compared.note_behind(&name, &ends);
+        let least = ends.iter().map(|(_, end)| *end).min().unwrap_or_default();
+        let common: Vec<_> = ends.into_iter().map(|(node, _)| (node, least)).collect();
         asked.push((name, partition.log, common));
     }
     let ask = |(name, log, common)| {
@@ -198,9 +232,9 @@ fn partitions(channels: &[ChannelInfo]) -> impl Iterator<Item = (&ChannelInfo, &
     channels.iter().flat_map(|channel| channel.partitions.iter().map(move |partition| (channel, partition)))
 }
 
-/// The replicas that have the log, with their smallest log end. Adds replicas that should have the
+/// The replicas that have the log, with their log ends. Adds replicas that should have the
 /// log, but do not report it, to `missing`.
-fn common(
+fn ends(
     name: &str,
     partition: &PartitionInfo,
     nodes: &Answers,
@@ -228,8 +262,7 @@ fn common(
         };
         missing.push(Missing { log: name.to_owned(), side: format!("node {node}"), why });
     }
-    let least = ends.iter().map(|(_, end)| *end).min().unwrap_or(Offset::ZERO);
-    ends.into_iter().map(|(node, _)| (node, least)).collect()
+    ends
 }
 
 struct Chains {
@@ -344,6 +377,22 @@ mod tests {
         assert_eq!(counts(&[Some(1), None, Some(1)]), (0, 0, 1));
         assert_eq!(counts(&[Some(1), None, Some(2)]), (0, 1, 1));
         assert_eq!(counts(&[]), (0, 0, 0));
+    }
+
+    /// Regression: a replica lacked most of its log, and the output said only that all replicas are equal.
+    #[test]
+    fn a_replica_that_is_behind_is_named_and_is_no_error() {
+        let ends = |ends: [u64; 3]| (0..).map(NodeId).zip(ends.map(Offset)).collect::<Vec<_>>();
+        let mut compared = Compared::default();
+        compared.note_behind("flights/0", &ends([7, 7, 7]));
+        assert!(!compared.text().contains("behind"));
+
+        compared.note_behind("flights/1", &ends([500, 499, 43]));
+
+        let text = compared.text();
+        assert!(text.starts_with("replicas that are behind: 2;"), "{text}");
+        assert!(text.contains("node 2 lacks most: offsets 43..500 of log flights/1"), "{text}");
+        assert!(compared.verdict(&Output::new(false, false)).is_ok());
     }
 
     /// The error for a node that was down described copies without common offsets, and operators

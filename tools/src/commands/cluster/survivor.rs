@@ -21,6 +21,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
 use tidelog_messages::protocol::ReplicaRole;
+use tidelog_node::unsafe_recovery::dropped::Trim;
 use tidelog_node::unsafe_recovery::evidence::{Condition, Remaining, ReplicaEvidence};
 use tidelog_node::unsafe_recovery::majority::{self, Left};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
@@ -32,6 +33,11 @@ use crate::files;
 use crate::online::Answers;
 use crate::output::Output;
 use crate::times::now;
+
+/// Precedes the trims that the operator must run.
+const DROPPED: &str = "this node has dropped records that the lost nodes had already removed, and can copy their groups to no \
+    other node until you trim them; run these commands after the start, before you replace a node; a trim also deletes \
+    from the archive, so first restore what you need from there:";
 
 #[derive(Debug, Serialize)]
 struct GroupView {
@@ -179,6 +185,11 @@ impl Case<'_> {
             }
         };
         lines.push(last.to_owned());
+        let trims: Vec<String> = left.trims.iter().map(trim_command).collect();
+        if !trims.is_empty() {
+            lines.push(DROPPED.to_owned());
+            lines.extend(trims.iter().map(|command| format!("  {command}")));
+        }
         let elsewhere = elsewhere.iter().map(|(group, nodes)| json!({ "group": group, "nodes": nodes }));
         let json = json!({
             "node": node,
@@ -195,9 +206,19 @@ impl Case<'_> {
             "unknown_logs": unknown,
             "moved_to": moved_to,
             "old_raft_log": old_raft_log,
+            // Commands that remove the records which this node has dropped for a snapshot.
+            "trims": trims,
         });
         (lines.join("\n"), json)
     }
+}
+
+fn trim_command(Trim { channel, log, to }: &Trim) -> String {
+    let dashes = if channel.starts_with('-') { "-- " } else { "" };
+    format!(
+        "tidelog channel trim --generation {} --partition {} --to {to} {dashes}{channel}",
+        log.generation, log.partition
+    )
 }
 
 /// The line about the `logs` that the recovery has moved to `piece`.

@@ -1,10 +1,14 @@
 //! `segment repair`: shows a plan, or carries it out with `--apply`.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tidelog_engine::offline::repair::{Action, Plan, Step, plan, repair};
 use tidelog_engine::offline::{self, Finding, Target};
+use tidelog_engine::storage::Storage;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::unsafe_recovery::dropped::take_dropped;
 
 use super::arguments::Repair;
 use super::view::{finding_json, finding_line};
@@ -85,7 +89,9 @@ pub(crate) fn run(asked: &Repair, output: &Output) -> Result<()> {
     let bar = progress(output, bytes, if asked.apply { "repairing" } else { "planning" });
     let planned = planned(asked, &target, from.as_ref(), &mut |bytes| bar.inc(bytes));
     bar.finish_and_clear();
-    let (plan, backups) = planned?;
+    let (mut plan, backups) = planned?;
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    take_dropped(&storage, &target, &mut plan.left);
     print(&plan, &target, asked.apply, &backups, output);
     match plan.left.len() {
         0 => Ok(()),

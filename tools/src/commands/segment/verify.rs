@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use serde_json::json;
 use tidelog_engine::encryption::{KeyError, KeyId};
 use tidelog_engine::offline::{self, Dumped, Finding, LogFiles, Unjudged};
+use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::unsafe_recovery::dropped::take_dropped;
 use tidelog_wire::batch::key_id;
 use tidelog_wire::ids::Offset;
 
@@ -52,11 +55,14 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
     let (mut files, mut bytes) = (0_u64, 0_u64);
     let (mut damage, mut torn, mut below, mut unjudged) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut keys = BTreeSet::<KeyId>::new();
+    let mut dropped = Vec::new();
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     for target in &targets {
         for log in target.logs.iter().filter(|_| target.data_dir.is_some()) {
             keys.extend(missing_keys(log)?);
         }
-        let verified = offline::verify(&OsStorage, target, &mut |bytes| bar.inc(bytes));
+        let mut verified = offline::verify(&OsStorage, target, &mut |bytes| bar.inc(bytes));
+        dropped.extend(take_dropped(&storage, target, &mut verified.damage));
         files = files.saturating_add(verified.files);
         bytes = bytes.saturating_add(verified.bytes);
         damage.extend(verified.damage);
@@ -68,6 +74,8 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
     let mut lines: Vec<String> = damage.iter().map(finding_line).collect();
     lines.extend(torn.iter().map(|one| format!("{} (a torn tail, not damage)", finding_line(one))));
     lines.extend(below.iter().map(|one| format!("{} (below the log start, not damage)", finding_line(one))));
+    lines
+        .extend(dropped.iter().map(|one| format!("{} (dropped as obsolete, not damage)", finding_line(one))));
     lines.extend(unjudged.iter().map(|Unjudged { path, log, what }| {
         let log = log.map_or_else(String::new, |log| format!("log {log}, "));
         format!("not judged: {log}{}: {what}", path.display())
@@ -94,6 +102,7 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
             "missing_keys": keys.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "torn_tails": all(&torn),
             "below_start": all(&below),
+            "dropped": all(&dropped),
             "not_judged": not_judged.collect::<Vec<_>>(),
         }),
     );

@@ -148,12 +148,13 @@ fn is_settled(survey: &Survey<'_>, node: NodeId) -> bool {
     survey.reports.get(&node).is_some_and(|one| one.time.get().abs_diff(one.started.get()) >= SETTLED_MS)
 }
 
-/// The ranges that every replica has reported as damaged. A replica without a report may have them.
+/// The ranges that every replica has reported as damaged. A replica without a report may have them, an empty one cannot.
 fn damaged_everywhere(survey: &Survey<'_>, log: LogId, damage: &Damage<'_>) -> Option<Vec<DamagedRange>> {
     let group: GroupId = survey.group_of(log).filter(|group| survey.is_served(*group))?;
     let members = survey.catalogue.group(group)?.wanted().map(|(_, replica)| replica.node);
     let holders: BTreeSet<NodeId> = members.chain(survey.replicas(group).map(|(node, _)| node)).collect();
-    let mut each = holders.iter().map(|node| damage.get(node));
+    let is_empty = |node: NodeId| survey.replicas(group).any(|(at, replica)| at == node && replica.is_empty);
+    let mut each = holders.iter().filter(|node| !is_empty(**node)).map(|node| damage.get(node));
     let mut common: Vec<DamagedRange> = each.next()??.to_vec();
     for ranges in each {
         let ranges = ranges?;

@@ -6,6 +6,8 @@
 //!
 //! A node repairs damage during the run. So the result may omit ranges that were repaired before
 //! they were read.
+//!
+//! A replica that has dropped obsolete records has no damage, but counts as not compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -135,6 +137,7 @@ async fn read(
 ) -> Result<(), String> {
     let (mut at, mut short) = (replica.start, 0);
     let mut states = BTreeSet::new();
+    let mut dropped = 0_u64;
     let (mut contents, damaged) = (0_u64, found.damaged.len());
     while at < replica.end {
         let begun = Instant::now();
@@ -145,6 +148,7 @@ async fn read(
         contents = contents.wrapping_add(part.contents);
         found.bytes = found.bytes.saturating_add(bytes);
         found.add(replica, bad);
+        dropped = dropped.saturating_add(part.dropped_offsets);
         if next <= at {
             // A replica that restarts for a repair is shorter until it has applied its last entries
             // again.
@@ -161,6 +165,11 @@ async fn read(
         if let Some(rate) = rate {
             sleep_until(begun + time_of(bytes, rate)).await;
         }
+    }
+    if dropped > 0 {
+        return Err(format!(
+            "it has dropped {dropped} obsolete offsets to make space, and waits for a snapshot (see `tidelog health`)"
+        ));
     }
     // While a replica compacts, its contents change.
     if let (1, Some((compacted_to, tombstones_to))) = (states.len(), states.pop_first())

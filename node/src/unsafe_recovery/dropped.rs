@@ -1,0 +1,72 @@
+//! The records that a stopped node has dropped to make space for a snapshot.
+//!
+//! In the files they look like damage. Only the record in staging shows that the group had removed them before.
+//!
+//! A recovery names the trims that the node has missed, and leaves them to the operator. The record does not tell a trim from
+//! local retention. After that, the archive has the only copy of these records, and a trim would delete it.
+//!
+//! Not here: how a node drops them (`tidelog_consensus::snapshot`).
+
+use std::sync::Arc;
+
+use tidelog_consensus::snapshot::obsolete_ends;
+use tidelog_engine::offline::{self, Finding, LogFiles, Target};
+use tidelog_engine::replica::Engine;
+use tidelog_engine::storage::Storage;
+use tidelog_wire::ids::{LogId, Offset};
+
+use super::state::State;
+
+/// A trim that removes dropped records from a recovered log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trim {
+    /// The name of the channel.
+    pub channel: String,
+    /// The log.
+    pub log: LogId,
+    /// The new log start. The group had removed all records before it from its nodes.
+    pub to: Offset,
+}
+
+/// Removes the findings about dropped records from the `damage` of `target`, and returns them.
+pub fn take_dropped(storage: &Arc<dyn Storage>, target: &Target, damage: &mut Vec<Finding>) -> Vec<Finding> {
+    let Some(data_dir) = &target.data_dir else { return Vec::new() };
+    let ends = obsolete_ends(storage, data_dir);
+    let is_dropped = |found: &mut Finding| {
+        let end = found.log.and_then(|log| ends.get(&log));
+        found.offsets.as_ref().zip(end).is_some_and(|(offsets, end)| offsets.end <= *end)
+    };
+    damage.extract_if(.., is_dropped).collect()
+}
+
+/// The trims for the groups that continue here alone. Call it before [`State::write`], which removes the record.
+pub(super) fn trims(engine: &Engine, state: &State) -> Vec<Trim> {
+    let ends = obsolete_ends(engine.storage(), engine.dir());
+    if ends.is_empty() {
+        return Vec::new();
+    }
+    let storage = engine.storage().as_ref();
+    let on_disk = offline::find(storage, engine.dir()).map(|target| target.logs).unwrap_or_default();
+    let alone = state.checkpoints.values().filter(|known| state.is_alone(known.group));
+    let trims = alone.flat_map(|known| &known.logs).filter_map(|known| {
+        let log = known.log;
+        let end = *ends.get(&log).filter(|end| **end > known.state.start)?;
+        let channel = state.catalogue.channel_of(log.generation).filter(|channel| channel.is_live())?;
+        let files = on_disk.iter().find(|files| files.log == Some(log));
+        let to = files.map_or(end, |files| with_whole_segment(files, end));
+        Some(Trim { channel: channel.name.clone(), log, to: to.min(known.state.end) })
+    });
+    trims.collect()
+}
+
+/// Raises `end` to the end of the segment with the last obsolete record, because no snapshot can have a segment with a hole.
+///
+/// A group removes only whole segments, and all replicas cut them alike. So the rest of that segment is obsolete too.
+fn with_whole_segment(files: &LogFiles, end: Offset) -> Offset {
+    let has_segment = files.segments.iter().any(|segment| segment.base < end);
+    if !has_segment {
+        return end;
+    }
+    let next = files.segments.iter().find(|segment| segment.base >= end);
+    next.map_or(Offset(u64::MAX), |segment| segment.base)
+}
