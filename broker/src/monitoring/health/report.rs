@@ -212,6 +212,7 @@ fn replica(
     let has_all = |peer: &PeerStatus| {
         peer.replica == status.replica || peer.caught_up || peer.matched >= status.committed
     };
+    let halted = status.halted.clone().or_else(|| handle.retried_failure(status));
     ReplicaReport {
         group: status.group,
         replica: status.replica,
@@ -219,7 +220,7 @@ fn replica(
         term: status.term,
         voters: nodes(&|peer| !peer.learner),
         in_sync: nodes(&|peer| is_heard(peer) && has_all(peer)),
-        halted: status.halted.as_ref().map(ToString::to_string).or_else(|| Some(hangs?.to_string())),
+        halted: halted.map(|reason| reason.to_string()).or_else(|| Some(hangs?.to_string())),
         lost_state: status.halted.as_ref().is_some_and(HaltReason::lost_state),
         is_empty: handle.is_empty_replica(status),
     }
