@@ -57,6 +57,6 @@ pub use export::{Exports, build_manifest};
 pub use fetch::{Ended, Fetcher, Next, StagedSnapshot};
 pub use install::{are_in_place, finish_repair, forget_repair, install, repair, staged_checkpoint};
 pub use manifest::{LogFiles, Manifest, ManifestFault, SegmentFile, digest};
-pub use obsolete::{forget_obsolete, obsolete_ends, remove_obsolete, remove_obsolete_again};
+pub use obsolete::{forget_obsolete, obsolete_ends, remove_obsolete, remove_obsolete_again, trimmed_ends};
 pub use request::{SnapshotPart, SnapshotRequest};
 pub use staging::{discard_staged, staged_groups};

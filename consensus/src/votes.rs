@@ -10,7 +10,8 @@
 //!    the votes are used. After a failed sync the page cache may hold data that no later sync would
 //!    write.
 //! 3. A crash cannot damage both slots of a pair. Such a pair is reported, and the raft log's hard
-//!    state is the only record of that group's vote.
+//!    state is the only record of that group's vote. Opening overwrites a block that the disk keeps refusing to read, so
+//!    its pairs count as damaged too.
 //!
 //! Not here: the decision that a replica has lost state (`crate::core`).
 
@@ -19,9 +20,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidelog_engine::storage::{File, OpenMode, Position, Storage, parent, write_again};
+use tidelog_engine::storage::salvage::Salvage;
+use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_refusal, parent, write_again};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, ReplicaId, Term};
+
+use crate::raft_log::READ_ATTEMPTS;
 
 #[cfg(test)]
 mod tests;
@@ -339,9 +343,21 @@ fn open_file(storage: &dyn Storage, path: &Path) -> io::Result<(Arc<dyn File>, V
         return Err(ErrorKind::FileTooLarge.into());
     }
     let mut bytes = vec![0; usize::try_from(len).map_err(|_| ErrorKind::FileTooLarge)?];
-    file.read_at(Position::ZERO, &mut bytes)?;
+    read_without_bad_blocks(&file, &mut bytes)?;
     // Treat missing bytes as zeros, because growing the file fills them with zeros.
     bytes.resize(bytes.len().next_multiple_of(usize::try_from(PAIR).unwrap_or(1024)), 0);
     storage.sync_dir(parent(path))?;
     Ok((file, bytes))
+}
+
+/// Reads the whole file. A block that stays unreadable is overwritten first, because nobody could write a slot in it.
+fn read_without_bad_blocks(file: &Arc<dyn File>, bytes: &mut [u8]) -> io::Result<()> {
+    for _ in 0..READ_ATTEMPTS {
+        match file.read_at(Position::ZERO, bytes) {
+            Err(error) if is_refusal(&error) => {}
+            read => return read,
+        }
+    }
+    Salvage::new(Arc::clone(file)).overwrite_refused(0..file.len()?)?;
+    file.read_at(Position::ZERO, bytes)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::runtime::{self, ArchiveLink, NodeConfig, NodeHandle, Start, StartError, Watchdog};
+use crate::runtime::{self, ArchiveLink, GivenUp, NodeConfig, NodeHandle, Start, StartError, Watchdog};
 use crate::{keys, maintenance};
 
 /// Starts nodes.
@@ -24,7 +24,7 @@ impl Node {
         config.storage = Watchdog::storage(config.storage);
         let started = executor.start_blocking(async move {
             // A directory that rejoins gets its keys from the cluster, and the join checks the master keys.
-            if !matches!(config.start, Start::Rejoin { .. }) {
+            if !matches!(config.start, Start::Rejoin { given_up: GivenUp::Promises | GivenUp::Everything }) {
                 keys::check(config.storage.as_ref(), &config.data_dir, &config.encryption.master_keys)?;
             }
             let linked = config

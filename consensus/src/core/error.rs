@@ -165,6 +165,9 @@ pub enum HaltReason {
 pub enum Remedy {
     /// Restart it: the cause may have passed.
     Restart,
+    /// Restart it for a while: the disk refuses to read its state. If that lasts, replace it, but only while the group
+    /// works without it: the state may be intact.
+    RestartForAWhile,
     /// Restart it once: a bug or damaged memory broke an invariant. If that happens again, replace it,
     /// but only while the group works without it: no state is lost.
     RestartOnce,

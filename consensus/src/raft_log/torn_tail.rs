@@ -97,18 +97,18 @@ impl FileNumber {
 pub(super) struct SummaryMark(pub(super) Option<[u8; 8]>);
 
 impl SummaryMark {
-    /// Reads the mark of the log in `dir`. If it has none, `secret` becomes its mark, durably.
+    /// Reads the mark of the log in `dir`. If it has no readable one, `secret` becomes its mark, durably.
     pub(super) fn of(storage: &dyn Storage, dir: &Path, secret: Option<u64>) -> io::Result<Self> {
         let path = dir.join("summary-mark");
-        let read =
-            storage.open(&path, OpenMode::Read).and_then(|file| Salvaged::read(&file, &path, 8)?.whole());
-        match read.map(<[u8; 8]>::try_from) {
-            Ok(Ok(mark)) => return Ok(Self(Some(mark))),
+        let read = storage.open(&path, OpenMode::Read).and_then(|file| Salvaged::read(&file, &path, 8));
+        let intact = |salvaged: Salvaged| <[u8; 8]>::try_from(salvaged.whole().ok()?).ok();
+        match read.map(intact) {
+            Ok(Some(mark)) => return Ok(Self(Some(mark))),
             Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::FileTooLarge) => {
                 return Err(error);
             }
             // A new mark only makes the older summaries useless.
-            Ok(Err(_)) | Err(_) => {}
+            Ok(None) | Err(_) => {}
         }
         // Small numbers are common at the end of other batches.
         let mark = secret.map(|secret| (secret ^ u64::from_le_bytes(*b"summary.")).to_le_bytes());
@@ -224,9 +224,12 @@ fn items_of(bytes: &[u8]) -> Option<Range<usize>> {
         .then_some(items_at..length)
 }
 
-/// How many of the first bytes of `tail` show that no valid batch begins there: a header, or the batch that it announces.
-pub(super) fn deciding_bytes(tail: &[u8]) -> usize {
-    items_of(tail).map(|items| items.end).filter(|length| *length <= tail.len()).unwrap_or(HEAD)
+/// How many of the first bytes of `tail` must be readable to show that it is torn. Behind a clean end of the log, that is
+/// one header. But if a batch was begun, any later byte may prove that it was synced.
+pub(super) fn deciding_bytes(tail: &[u8], file: Option<FileNumber>) -> usize {
+    let has_header = items_of(tail).is_some_and(|items| items.end <= tail.len());
+    let has_later_batch = || file.is_some_and(|file| is_begun(tail, file));
+    if has_header || has_later_batch() { tail.len() } else { HEAD }
 }
 
 struct Batch<'a> {

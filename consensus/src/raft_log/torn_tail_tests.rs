@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
 use tidelog_testkit::sized;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
+use super::test_files::TestFiles;
 use super::tests::{SMALL, append, entry, open_engine};
 use super::torn_tail::{FileNumber, SummaryMark, unproven, was_synced};
 use super::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLog, RaftLogError};
@@ -53,6 +55,42 @@ fn last(log: &EngineLog) -> u64 {
 fn place_of(dir: &Path, index: u64) -> usize {
     let text = format!("entry {index} ");
     bytes(&newest(dir)).windows(text.len()).position(|window| window == text.as_bytes()).unwrap()
+}
+
+/// Regression: a bad block hid the batches which prove that a damaged one was synced. All of them were cut as a torn tail.
+#[test]
+fn a_damaged_batch_before_a_bad_block_is_not_cut() {
+    const BAD_BLOCK: usize = 4096;
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
+    for index in 1..=30 {
+        write(&log, index);
+    }
+    drop(log);
+    let mut damaged = bytes(&newest(dir.path()));
+    let end_of_readable_batches = unproven(&damaged[..BAD_BLOCK], FileNumber(1)).end;
+    damaged[end_of_readable_batches - 1] ^= 1;
+    put(&newest(dir.path()), &damaged);
+
+    let opened = TestFiles::refusing(BAD_BLOCK.try_into().unwrap()).open(dir.path(), ONE_FILE);
+
+    assert!(matches!(opened, Err(RaftLogError::Unreadable(_))), "{:?}", opened.err());
+    assert_eq!(bytes(&newest(dir.path())), damaged);
+}
+
+/// Regression: a bad block in this file of 8 bytes kept the whole raft log closed.
+#[test]
+fn an_unreadable_summary_mark_is_replaced() {
+    let disk = SimDisk::new(1);
+    let (storage, dir) = (disk.storage(), Path::new("/raft"));
+    storage.create_dir(dir).unwrap();
+    let old = SummaryMark::of(storage.as_ref(), dir, Some(1)).unwrap();
+    disk.spoil(&dir.join("summary-mark"), 0..1).unwrap();
+
+    let new = SummaryMark::of(storage.as_ref(), dir, Some(2)).unwrap();
+
+    assert_ne!(new.0, old.0);
+    assert_eq!(SummaryMark::of(storage.as_ref(), dir, None).unwrap().0, new.0);
 }
 
 /// Regression: raft-engine truncated its newest file at the first bytes that did not verify. A

@@ -132,11 +132,12 @@ impl Opening {
     /// Refuses to truncate `path` at `at` if that would remove synced data, or a batch that a bad block may hide.
     /// `tail` is the rest of the file.
     fn check_cut(&self, path: &Path, at: usize, tail: &[u8]) -> io::Result<()> {
-        if let Some(block) = self.bad_blocks.among(path, wide(at)..wide(at + deciding_bytes(tail))) {
+        let name = name_of(path);
+        let file = FileNumber::of(name, Queue::Append);
+        if let Some(block) = self.bad_blocks.among(path, wide(at)..wide(at + deciding_bytes(tail, file))) {
             return Err(block.into());
         }
-        let name = name_of(path);
-        let Some(file) = FileNumber::of(name, Queue::Append) else { return Ok(()) };
+        let Some(file) = file else { return Ok(()) };
         let older = self.newest.is_some_and(|newest| file < newest);
         if !older && !was_synced(tail, file, self.mark) {
             return Ok(());

@@ -9,7 +9,8 @@
 //! 2. Write the snapshot's checkpoint durably, and remove newer ones. An earlier replica on this node
 //!    may have had more entries than the snapshot. The new replica does not have them. A data group also removes its older
 //!    checkpoints. No raft log continues them, and in an idle group they would keep the obsolete segments forever.
-//! 3. In one synced batch, remove the group's entries and the install mark from the raft log, and
+//! 3. Remove the record of obsolete records durably (`super::obsolete`). It describes the old files.
+//! 4. In one synced batch, remove the group's entries and the install mark from the raft log, and
 //!    keep the hard state.
 //!
 //! After a crash before the mark, the old state is valid and the fetch continues from staging.
@@ -29,6 +30,7 @@ use tidelog_wire::ids::{GroupId, LogId};
 use super::error::SnapshotError;
 use super::fetch::StagedSnapshot;
 use super::manifest::Manifest;
+use super::obsolete::end_obsolete;
 use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
 use crate::core::InstallSnapshot;
@@ -53,6 +55,7 @@ pub fn install(
         let removed = engine.remove_checkpoints_before(request.group, snapshot.index);
         removed.map_err(|error| not_stored(request.group, error))?;
     }
+    end_obsolete(engine, &checkpoint)?;
     let write = GroupWrite {
         clear: true,
         hard_state: Some(request.hard_state.clone()),
@@ -84,6 +87,7 @@ pub fn repair(
     let staging = staging_of(engine, group);
     staging.begin_repair(snapshot, digest)?;
     let checkpoint = put_in_place(engine, group, snapshot, digest)?;
+    end_obsolete(engine, &checkpoint)?;
     staging.end_repair()?;
     discard(&staging);
     Ok(checkpoint)

@@ -15,6 +15,8 @@
 //! |  0 |    4 | crc32c | of the rest; a file that does not verify is ignored |
 //! |  4 |    4 | `logs` | how many follow |
 //! |  8 |   20 | each log | `generation` (8), `partition` (4), the first offset that is not obsolete (8) |
+//! |    |    4 | `trimmed` | how many follow |
+//! |    |   20 | each log | as above, with the log start of the snapshot |
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -22,7 +24,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidelog_engine::replica::Engine;
+use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::storage::{Storage, read_whole, replace_file};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::Field;
@@ -38,9 +40,11 @@ use crate::core::MANIFEST_BYTES_MAX;
 #[derive(Debug, Default)]
 struct Starts {
     logs: BTreeMap<LogId, Offset>,
+    /// The log starts in the snapshot. They may be above the checkpoints of this replica.
+    trimmed: BTreeMap<LogId, Offset>,
 }
 
-encode_struct!(Starts { logs: map LOGS_MAX });
+encode_struct!(Starts { logs: map LOGS_MAX, trimmed: map LOGS_MAX });
 
 /// Drops the records of `group` that the staged snapshot with this digest has made obsolete. That includes all records of the
 /// logs that the group has `deleted` before it. No installation or repair of the group may be under way.
@@ -57,18 +61,24 @@ pub fn remove_obsolete(
     let Some((manifest, _)) = staging.manifest(digest)? else { return Ok(()) };
     let checkpoint =
         manifest.checkpoint().map_err(|fault| SnapshotError::Manifest { group, digest, fault })?;
-    let mut of_snapshot: BTreeMap<LogId, Offset> =
+    let mut trimmed: BTreeMap<LogId, Offset> =
         checkpoint.logs.iter().map(|log| (log.log, log.state.start)).collect();
+    let mut of_snapshot = trimmed.clone();
     for (log, file) in manifest.files() {
         of_snapshot.entry(log).and_modify(|start| *start = file.base.min(*start));
     }
-    of_snapshot.extend(deleted.iter().map(|log| (*log, Offset(u64::MAX))));
+    for log in deleted {
+        trimmed.insert(*log, Offset(u64::MAX));
+        of_snapshot.insert(*log, Offset(u64::MAX));
+    }
     // Another leader may have offered a newer snapshot before.
     let mut starts = recorded(&staging)?;
     for (log, start) in of_snapshot {
         let Some(end) = engine.checkpointed_end(log) else { continue };
-        let known = starts.logs.entry(log).or_default();
-        *known = start.min(end).max(*known);
+        raise(&mut starts.logs, log, start.min(end));
+    }
+    for (log, start) in trimmed {
+        raise(&mut starts.trimmed, log, start);
     }
     let (path, content) = (staging.dir().join(OBSOLETE), starts.to_bytes());
     let file = [crc32c::crc32c(&content).to_le_bytes().as_slice(), &content].concat();
@@ -96,26 +106,57 @@ pub fn remove_obsolete_again(engine: &Engine, group: GroupId) {
 /// [`SnapshotError::Io`], [`SnapshotError::SyncFailed`].
 pub fn forget_obsolete(engine: &Engine) -> Result<(), SnapshotError> {
     for group in staged_groups(engine.storage().as_ref(), engine.dir()) {
-        let staging = staging_of(engine, group);
-        staging.remove(&staging.dir().join(OBSOLETE))?;
-        staging.storage.sync_dir(staging.dir()).map_err(unsynced(staging.dir()))?;
+        remove_record(&staging_of(engine, group))?;
     }
     Ok(())
+}
+
+/// Ends the effect of [`remove_obsolete`] on the logs of an adopted checkpoint, at once and durably. They may have live records
+/// below the recorded offsets: an unsafe recovery on another node may have lost the trim.
+pub(super) fn end_obsolete(engine: &Engine, adopted: &Checkpoint) -> Result<(), SnapshotError> {
+    remove_record(&staging_of(engine, adopted.group))?;
+    for known in &adopted.logs {
+        engine.end_obsolete(known.log);
+    }
+    Ok(())
+}
+
+fn remove_record(staging: &Staging) -> Result<(), SnapshotError> {
+    staging.remove(&staging.dir().join(OBSOLETE))?;
+    staging.storage.sync_dir(staging.dir()).map_err(unsynced(staging.dir()))
 }
 
 /// The first offset of each log that is not obsolete, for all groups in `data_dir`. Only reads, and leaves out a group whose
 /// record cannot be read.
 #[must_use]
 pub fn obsolete_ends(storage: &Arc<dyn Storage>, data_dir: &Path) -> BTreeMap<LogId, Offset> {
+    of_all_groups(storage, data_dir, |starts| starts.logs)
+}
+
+/// The offset up to which the group has trimmed each log of [`obsolete_ends`].
+#[must_use]
+pub fn trimmed_ends(storage: &Arc<dyn Storage>, data_dir: &Path) -> BTreeMap<LogId, Offset> {
+    of_all_groups(storage, data_dir, |starts| starts.trimmed)
+}
+
+fn of_all_groups(
+    storage: &Arc<dyn Storage>,
+    data_dir: &Path,
+    part: fn(Starts) -> BTreeMap<LogId, Offset>,
+) -> BTreeMap<LogId, Offset> {
     let mut ends = BTreeMap::new();
     for group in staged_groups(storage.as_ref(), data_dir) {
         let staging = Staging::new(Arc::clone(storage), data_dir, group);
-        for (log, end) in recorded(&staging).unwrap_or_default().logs {
-            let known: &mut Offset = ends.entry(log).or_default();
-            *known = end.max(*known);
+        for (log, end) in part(recorded(&staging).unwrap_or_default()) {
+            raise(&mut ends, log, end);
         }
     }
     ends
+}
+
+fn raise(offsets: &mut BTreeMap<LogId, Offset>, log: LogId, to: Offset) {
+    let known = offsets.entry(log).or_default();
+    *known = to.max(*known);
 }
 
 /// The records that may be missing in the files of the logs. None if the record of them cannot be read.

@@ -4,6 +4,7 @@ mod any_source;
 mod formats;
 mod hostile;
 mod installation;
+mod obsolete;
 mod repair;
 mod site;
 mod transfers;

@@ -207,6 +207,11 @@ impl FileRetention {
         *known = end.max(*known);
     }
 
+    /// Registers that no record of `log` is obsolete any more.
+    pub(crate) fn end_obsolete(&self, log: LogId) {
+        locked(&self.state).obsolete.remove(&log);
+    }
+
     /// The part of `range` that is not obsolete. It may be empty.
     pub(crate) fn without_obsolete(&self, log: LogId, range: Range<Offset>) -> Range<Offset> {
         let obsolete_end = locked(&self.state).obsolete.get(&log).copied().unwrap_or_default();

@@ -202,7 +202,8 @@ impl LogShared {
             let Some(at) = holder else { return Ok(()) };
             if let Some(end) = self.proven_end(at) {
                 let covered: Vec<Offset> = self.view().segments.bases_within(at, end);
-                for foreign in covered {
+                // The writer's file is never foreign, even if an older one has the same records.
+                for foreign in covered.into_iter().filter(|base| !self.is_active(*base)) {
                     self.displace(foreign)?;
                 }
                 return Ok(());
@@ -210,6 +211,11 @@ impl LogShared {
             holder = self.view().segments.base_before(at);
         }
         Ok(())
+    }
+
+    fn is_active(&self, base: Offset) -> bool {
+        let segment = self.view().segment_at(base);
+        segment.is_some_and(|segment| segment.facts().state == SegmentState::Active)
     }
 
     /// End of the segment at `base` according to its own header and footer, if the log continues

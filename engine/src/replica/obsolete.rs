@@ -43,6 +43,11 @@ impl Engine {
         if covered.end <= start { self.punch_active(log, covered) } else { Ok(()) }
     }
 
+    /// Ends the effect of [`Engine::remove_obsolete`]: a missing record of `log` is damage again.
+    pub fn end_obsolete(&self, log: LogId) {
+        self.core.retention.end_obsolete(log);
+    }
+
     fn remove_sealed(&self, log: LogId, sealed_end: Offset, start: Offset) -> Result<(), LogError> {
         let sealed = self.files_of(log)?.into_iter().filter(|(base, _)| *base < sealed_end);
         let with_ends = sealed.map(|(base, next)| (base, next.min(sealed_end)));

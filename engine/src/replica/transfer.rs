@@ -131,7 +131,7 @@ impl Engine {
     }
 
     /// The sealed segment `base` of a log, and its open file. `None` if its header, index or footer is invalid
-    /// or unreadable. The file does not change while it is pinned: see [`Engine::pin_existing`].
+    /// or unreadable, or if it reaches into the next segment. The file does not change while it is pinned: see [`Engine::pin_existing`].
     ///
     /// # Errors
     /// [`LogError::Io`], also if the file does not exist.
@@ -177,6 +177,10 @@ impl Engine {
         let tag = LogTag::of(self.core.identity.cluster, log);
         let sealed = load_sealed(&file, tag).map_err(io)?;
         let (Some(header), Ok((footer, _))) = (header, sealed) else { return Ok(None) };
+        let next = self.core.sessions.latest(log).and_then(|shared| shared.view().segments.next_base(base));
+        if next.is_some_and(|next| next <= footer.last_offset) {
+            return Ok(None);
+        }
         Ok(Some(SegmentFile {
             log,
             base,

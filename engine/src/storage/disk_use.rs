@@ -79,6 +79,27 @@ mod tests {
         assert!((3 << 20..=4 << 20).contains(&bytes), "{bytes}");
     }
 
+    #[test]
+    fn a_punched_hole_frees_its_space_and_keeps_the_other_bytes() {
+        const BYTES: usize = 1 << 20;
+        let (dir, simulated) = (tempfile::tempdir().unwrap(), SimDisk::new(1));
+        simulated.create_dir(dir.path()).unwrap();
+        let storages: [&dyn Storage; 2] = [&OsStorage, &simulated];
+        for storage in storages {
+            let file = storage.open(&dir.path().join("file"), OpenMode::CreateNew).unwrap();
+            let mut expected = vec![1; BYTES];
+            file.write_at(Position::ZERO, &[&expected]).unwrap();
+
+            file.punch_hole(4096..(1 << 20) - 4096).unwrap();
+
+            file.sync().unwrap();
+            expected[4096..BYTES - 4096].fill(0);
+            assert_eq!(file.len().unwrap(), 1 << 20, "{storage:?}");
+            assert!(file.read(Position::ZERO, BYTES).unwrap() == expected, "{storage:?}");
+            assert!(bytes_below(storage, dir.path()) <= 2 * BLOCK_BYTES_MAX, "{storage:?}");
+        }
+    }
+
     /// Regression: the metric for the size of the raft log counted 32 MiB per file, even where
     /// files were sparse.
     #[test]

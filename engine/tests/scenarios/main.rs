@@ -27,6 +27,8 @@ mod offline;
 #[cfg(test)]
 mod opening;
 #[cfg(test)]
+mod passing_errors;
+#[cfg(test)]
 mod power_cuts;
 #[cfg(test)]
 mod record_log;

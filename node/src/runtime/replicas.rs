@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use tidelog_consensus::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
+use tidelog_consensus::core::{GroupStatus, Input, Remedy, ReplicaStart, Role, vouch};
 use tidelog_consensus::raft_log::{GroupWrite, RaftLog};
 use tidelog_consensus::snapshot::forget_repair;
 use tidelog_consensus::votes::Vote;
@@ -156,17 +156,20 @@ impl Replicas {
     }
 
     /// Restarts a replica that a disk error has halted. If that fails, the replica is shown as
-    /// halted, with the reason.
-    pub(super) async fn resume(&self, group: GroupId, replica: ReplicaId) {
+    /// halted, with the reason, and the result is its remedy.
+    pub(super) async fn resume(&self, group: GroupId, replica: ReplicaId) -> Option<Remedy> {
         if self.successor(group, replica).is_some() {
-            return;
+            return None;
         }
         if let Err(error) = self.restart(group, replica).await {
             self.published.publish([GroupStatus::halted(group, replica, error.halt_reason(group))]);
-        } else if self.published.statuses.borrow().iter().all(|status| status.halted.is_none()) {
+            return Some(error.remedy());
+        }
+        if self.published.statuses.borrow().iter().all(|status| status.halted.is_none()) {
             // Only a halted replica needs files that no checkpoint names.
             self.engine.hold_unopened(false);
         }
+        None
     }
 
     async fn restart(&self, group: GroupId, replica: ReplicaId) -> Result<(), ReplicaError> {

@@ -7,10 +7,11 @@
 //!
 //! Not here: how a node drops them (`tidelog_consensus::snapshot`).
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use tidelog_consensus::snapshot::obsolete_ends;
-use tidelog_engine::offline::{self, Finding, LogFiles, Target};
+use tidelog_consensus::snapshot::{obsolete_ends, trimmed_ends};
+use tidelog_engine::offline::{self, Detail, Finding, LogFiles, Target};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{LogId, Offset};
@@ -45,6 +46,7 @@ pub(super) fn trims(engine: &Engine, state: &State) -> Vec<Trim> {
     if ends.is_empty() {
         return Vec::new();
     }
+    let trimmed = trimmed_ends(engine.storage(), engine.dir());
     let storage = engine.storage().as_ref();
     let on_disk = offline::find(storage, engine.dir()).map(|target| target.logs).unwrap_or_default();
     let alone = state.checkpoints.values().filter(|known| state.is_alone(known.group));
@@ -53,18 +55,20 @@ pub(super) fn trims(engine: &Engine, state: &State) -> Vec<Trim> {
         let end = *ends.get(&log).filter(|end| **end > known.state.start)?;
         let channel = state.catalogue.channel_of(log.generation).filter(|channel| channel.is_live())?;
         let files = on_disk.iter().find(|files| files.log == Some(log));
-        let to = files.map_or(end, |files| with_whole_segment(files, end));
+        let needed = files.map_or(end, |files| past_the_hole(storage, files, end));
+        // Replicas may cut their segments differently, so the rest of that segment may be live.
+        let to = needed.min(*trimmed.get(&log)?);
         Some(Trim { channel: channel.name.clone(), log, to: to.min(known.state.end) })
     });
     trims.collect()
 }
 
-/// Raises `end` to the end of the segment with the last obsolete record, because no snapshot can have a segment with a hole.
-///
-/// A group removes only whole segments, and all replicas cut them alike. So the rest of that segment is obsolete too.
-fn with_whole_segment(files: &LogFiles, end: Offset) -> Offset {
-    let has_segment = files.segments.iter().any(|segment| segment.base < end);
-    if !has_segment {
+/// Raises `end` to the end of the segment with the last obsolete record, if that has a hole. No snapshot can have such a segment.
+fn past_the_hole(storage: &dyn Storage, files: &LogFiles, end: Offset) -> Offset {
+    let Some(last) = files.segments.iter().rfind(|segment| segment.base < end) else { return end };
+    let damage = offline::verify_log(storage, files, Detail::Runs, &mut |_| {}).damage;
+    let is_hole = |offsets: &Range<Offset>| offsets.start < end && last.base < offsets.end;
+    if !damage.iter().filter_map(|found| found.offsets.as_ref()).any(is_hole) {
         return end;
     }
     let next = files.segments.iter().find(|segment| segment.base >= end);

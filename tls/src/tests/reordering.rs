@@ -50,7 +50,7 @@ impl End {
             return;
         }
         self.sent_packets += 1;
-        let is_late = self.sent_packets % LATE_EVERY == 0;
+        let is_late = self.sent_packets.is_multiple_of(LATE_EVERY);
         let delay = if is_late { ONE_WAY + LATE_BY } else { ONE_WAY };
         self.under_way.insert((now + delay, self.sent_packets), packet);
     }

@@ -204,3 +204,35 @@ pub(crate) async fn beside<T>(
     }
     Ok((verdict, worked?))
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_messages::protocol::{GroupHealth, GroupState, LossBudget};
+    use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
+
+    use super::*;
+
+    fn degraded_with(state: GroupState) -> Verdict {
+        let group =
+            GroupHealth { group: GroupId(1), state, leader: None, voters: Vec::new(), in_sync: Vec::new() };
+        Verdict::Known(Box::new(Health {
+            level: Level::Degraded,
+            node: NodeId(0),
+            time: TimestampMs(0),
+            current: true,
+            loss_budget: LossBudget { before_unavailable: None, before_loss: None, zones: None },
+            findings: Vec::new(),
+            nodes: Vec::new(),
+            groups: vec![group],
+        }))
+    }
+
+    /// Regression: `status` exited with 0 although no node had reported that it serves a raft group.
+    #[test]
+    fn a_raft_group_whose_state_is_unknown_does_not_count_as_served() {
+        assert!(degraded_with(GroupState::UnderReplicated).check_served().is_ok());
+
+        let unknown = degraded_with(GroupState::Unknown).check_served();
+        assert!(matches!(unknown, Err(CliError::NotServed { .. })), "{unknown:?}");
+    }
+}

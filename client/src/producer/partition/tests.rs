@@ -87,3 +87,23 @@ async fn an_acknowledgement_is_processed_before_a_retry() {
     task.fail_all(&no_node());
     assert_eq!(delivery.delivered().await.unwrap().offset, Offset(7));
 }
+
+/// Regression: on a full disk, `tidelog produce` ended after 29 retries with "last error: no acknowledgement".
+#[tokio::test]
+async fn a_timeout_names_the_last_refusal() {
+    let message = "E2117 the disks are full; nothing was done";
+    let cluster = FakeCluster::start().await;
+    for (is_uncertain, expected) in [(false, message), (true, ErrorCode::DiskFull.reason())] {
+        let (mut task, _answer, delivery) = in_flight(&cluster).await;
+        (task.flights[0].deadline, task.flights[0].uncertain) = (Instant::now(), is_uncertain);
+        let retry = Retry::Here { after_ms: 1_000 };
+        let reply = ErrorReply { code: ErrorCode::DiskFull, message: message.to_owned(), retry };
+
+        task.answered(Ok(Ok(AnswerFrame { correlation: 1, answer: Err(reply), payload: Bytes::new() })))
+            .await;
+
+        let error = delivery.delivered().await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(error.contains("nothing was done"), !is_uncertain, "{error}");
+    }
+}

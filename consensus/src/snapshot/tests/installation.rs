@@ -103,6 +103,18 @@ pub(super) fn assert_same_as(site: &Site, leader: &Leader) {
     }
 }
 
+/// Regression: the checkpoint from before the snapshot kept the trimmed segments until the group took a new entry. On a full
+/// disk, the snapshots of other groups waited for that space.
+#[test]
+fn the_installation_frees_the_segments_that_the_snapshot_has_trimmed() {
+    let leader = Leader::new();
+    let mut site = staged(&leader);
+    let trimmed = site.dir.join(format!("logs/7/1/{:020}.seg", 0));
+    assert!(site.disk.files().contains(&trimmed));
+    install_snapshot(&mut site, &leader).unwrap();
+    assert!(!site.disk.files().contains(&trimmed));
+}
+
 #[test]
 fn after_the_installation_segments_and_chains_are_those_of_the_leader() {
     let leader = Leader::new();

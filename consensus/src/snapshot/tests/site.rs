@@ -25,6 +25,8 @@ use crate::transport::{BulkObject, BulkSource};
 pub(super) const CLUSTER: ClusterId = ClusterId(0xc1);
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const CONFIG: LogConfig = LogConfig { segment_bytes: 4096, epoch_base: 0 };
+/// No log of a test fills such a segment.
+pub(super) const LARGE_SEGMENTS: LogConfig = LogConfig { segment_bytes: 1 << 20, epoch_base: 0 };
 
 pub(super) fn log(number: u32) -> LogId {
     LogId { generation: Generation(7), partition: Partition(number) }

@@ -1,13 +1,15 @@
 //! Transfers into staging: which bytes are fetched, which are not, and how an interrupted transfer
 //! continues.
 
+use std::path::PathBuf;
+
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation};
 use tidelog_wire::ids::{LeaderEpoch, Offset, RaftIndex, TimestampMs};
 
 use super::super::*;
-use super::site::{Leader, Site, batch, log};
+use super::site::{LARGE_SEGMENTS, Leader, Site, batch, log};
 
 #[test]
 fn a_manifest_lists_exactly_the_files_of_its_checkpoint() {
@@ -219,6 +221,38 @@ fn a_fetch_fails_after_several_rounds_without_a_byte() {
     };
     let SnapshotError::GaveUp { attempts: 5, last, .. } = gave_up else { panic!("{gave_up}") };
     assert_eq!(last, "no route");
+}
+
+#[test]
+fn a_fetch_knows_the_space_that_it_needs_before_the_first_file() {
+    let leader = Leader::new();
+    let mut fetcher = leader.fetcher(&Site::format(1));
+    assert_eq!(fetcher.missing_bytes(), None);
+    let ask = fetcher.next_step().unwrap();
+    leader.serve(&mut fetcher, &ask, u64::MAX).unwrap();
+    let file_bytes = leader.manifest.files().map(|(_, file)| file.length).sum();
+    assert_eq!((fetcher.progress().0, fetcher.missing_bytes()), (0, Some(file_bytes)));
+}
+
+/// Regression: one bad block in the first part of a segment failed the fetch, and each later one.
+#[test]
+fn an_unreadable_first_part_in_the_log_or_in_staging_is_fetched() {
+    let leader = Leader::of(LARGE_SEGMENTS);
+    for folder in ["/data/logs", "/data/staging"] {
+        let follower = leader.follower(40);
+        if folder == "/data/staging" {
+            let mut interrupted = leader.fetcher(&follower);
+            for bytes_max in [u64::MAX, 1_000] {
+                let ask = interrupted.next_step().unwrap();
+                leader.serve(&mut interrupted, &ask, bytes_max).unwrap();
+            }
+        }
+        let is_segment = |path: &PathBuf| path.starts_with(folder) && path.extension().is_some();
+        let first = follower.disk.files().into_iter().find(is_segment).unwrap();
+        follower.disk.spoil(&first, 8_192..8_704).unwrap();
+
+        leader.fetch(&follower).expect(folder);
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! everything that is cut. If it only refers to frames above the mark, the owner pins them, and recovery fails
 //! rather than cut one.
 
+use std::io;
 use std::path::Path;
 
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
@@ -22,9 +23,12 @@ use crate::log::writing::writer::Active;
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::state::SegmentState;
 use crate::segment::walk::Expected;
-use crate::storage::io_errors::is_full;
+use crate::storage::io_errors::{is_full, is_refusal};
 use crate::storage::salvage::BLOCK;
-use crate::storage::{File as _, Position};
+use crate::storage::{File as _, OpenMode, Position};
+
+/// A block counts as bad after this many failed reads in a row.
+const READS_OF_BAD_BLOCK: u32 = 3;
 
 /// Opens the files of a log with the checkpoint state `state`.
 pub(crate) fn recover_under_consensus(
@@ -62,7 +66,10 @@ impl Recovery<'_> {
                 Some(Examined::Found(found)) => {
                     (active, going) = self.take_active(&found, state)?;
                 }
-                Some(Examined::Unread) => self.leave_unread(state, state.active_base),
+                Some(Examined::Unread) => {
+                    self.may_leave(state)?;
+                    self.leave_unread(state, state.active_base);
+                }
                 Some(Examined::Gone) | None => {
                     let path = missing_path(&self.core.log_dir(self.id), state.active_base);
                     self.lost(&path, state.active_base, state.end);
@@ -119,30 +126,55 @@ impl Recovery<'_> {
     }
 
     /// Whether the checkpointed frames of the active segment end inside a bad block, where the file can neither be cut nor
-    /// continued. A read error alone does not show that, so this tries to write a byte that recovery would cut anyway.
+    /// continued. A read error alone does not show that, so this tries to append a byte. It never overwrites one: the error may
+    /// pass, and the frames above the mark may be the only copy.
     fn ends_in_bad_block(&mut self, found: &OwnSegment, mark: Position) -> Result<bool, LogError> {
         let io = |action| move |source| failed(&found.path, action, source);
         if found.len < mark.get() || mark.get().is_multiple_of(BLOCK) {
             return Ok(false);
         }
         let last = Position(mark.get() - 1);
-        found.file.read_at(last, &mut [0]).map_err(io("read"))?;
-        let Some(said) = found.file.refused(last.get()..mark.get()) else { return Ok(false) };
+        let Some(said) = self.lasting_refusal(&found.path, last).map_err(io("read"))? else {
+            return Ok(false);
+        };
         if self.may_cut(&found.path, found.base, mark).is_err() {
             return Ok(false);
         }
-        match found.file.write_at(mark, &[&[0]]) {
-            Ok(()) => found.file.truncate(found.len).map(|()| false).map_err(io("cut to size")),
-            Err(source) if is_full(&source) => Err(failed(&found.path, "write to", source)),
-            Err(_) => {
-                let (place, seen) = (MarkSide::BelowMark, Seen::Unreadable);
-                Ok(self.judge_with(&found.path, last, place, seen, Some(said)) == RecoveryAction::Unread)
+        if found.len == mark.get() {
+            match found.file.write_at(mark, &[&[0]]) {
+                Ok(()) => return found.file.truncate(found.len).map(|()| false).map_err(io("cut to size")),
+                Err(source) if is_full(&source) => return Err(failed(&found.path, "write to", source)),
+                Err(_) => {}
             }
         }
+        let (place, seen) = (MarkSide::BelowMark, Seen::Unreadable);
+        Ok(self.judge_with(&found.path, last, place, seen, Some(said)) == RecoveryAction::Unread)
+    }
+
+    /// The operating system's error, if the disk refuses each of several reads of the byte at `position`.
+    fn lasting_refusal(&self, path: &Path, position: Position) -> io::Result<Option<String>> {
+        let file = self.core.storage.open(path, OpenMode::Read)?;
+        let mut said = None;
+        for _ in 0..READS_OF_BAD_BLOCK {
+            match file.read_at(position, &mut [0]) {
+                Err(error) if is_refusal(&error) => said = Some(error.to_string()),
+                read => return read.map(|()| None),
+            }
+        }
+        Ok(said)
+    }
+
+    /// Fails if the last pinned frame is in the segment that was active at the checkpoint. Sealing it there would cut that frame.
+    fn may_leave(&self, state: &LogState) -> Result<(), LogError> {
+        let base = state.active_base;
+        if self.core.retention.pinned_frame(self.id).is_none_or(|(pinned, _)| pinned != base) {
+            return Ok(());
+        }
+        self.may_cut(&self.core.segment_path(self.id, base), base, state.active_position)
     }
 
     /// The segment that was active at the checkpoint cannot be read from the offset `from` on. It is not changed, and the
-    /// next append creates a new file.
+    /// next append creates a new file. If the error passes, `Recovery::seal_before` ends the old one there.
     fn leave_unread(&mut self, state: &LogState, from: Offset) {
         self.mark_unread(from, state.end);
         let known = SegmentFacts::known(SegmentState::Sealed, state.end, state.active_position, None);

@@ -1,6 +1,6 @@
 //! The files of a log: which of them belong here, and those below the durable mark.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{Chain, Offset};
@@ -10,7 +10,7 @@ use super::actions::{OwnSegment, Recovery, failed};
 use super::report::Phase;
 use crate::classifier::header::{HeaderSeen, examine};
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
+use crate::classifier::table::{MarkSide, Mode, RecoveryAction, Seen};
 use crate::classifier::{Context, DurableMark};
 use crate::locks::Arc;
 use crate::log::error::LogError;
@@ -19,6 +19,7 @@ use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_footer;
 use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
+use crate::segment::walk::{Depth, Expected, Step, Walk};
 use crate::segment::{self, read_header};
 use crate::storage::io_errors::{is_full, is_refusal};
 use crate::storage::salvage::Salvage;
@@ -233,6 +234,13 @@ impl Recovery<'_> {
             );
         };
         let (end, position) = (footer.last_offset.plus(1), footer.index_position);
+        // If a file begins where the footer ends, the one at `next` may be left from before a snapshot.
+        if end > next
+            && self.core.storage.facts(&self.core.segment_path(self.id, end)).is_err()
+            && let Some(chain) = self.seal_before(found, next)?
+        {
+            return Ok(Some(chain));
+        }
         let mut facts = sealed(end.min(next), position);
         facts.max_timestamp = Some(footer.max_timestamp);
         self.segments.add(found.base, facts);
@@ -261,13 +269,13 @@ impl Recovery<'_> {
         self.read_frames(found, &mut scan, |_, _| {})?;
         let (summary, _) = scan.finish();
         if summary.end == next && summary.verified {
-            if let Err(error) = self.write_seal(found, &summary) {
-                tracing::warn!(path = %path.display(), %error, "cannot seal this segment now; its frames are used, and the next start retries");
-            }
-            let mut facts = sealed(summary.end, summary.end_position);
-            facts.max_timestamp = Some(summary.max_timestamp);
-            self.segments.add(found.base, facts);
+            self.seal_and_take(found, &summary, "an index or footer that does not verify");
             return Ok(Some(summary.chain));
+        }
+        if summary.end > next
+            && let Some(chain) = self.seal_before(found, next)?
+        {
+            return Ok(Some(chain));
         }
         self.segments.add(found.base, sealed(next, Position(found.len)));
         if summary.end > next {
@@ -276,11 +284,59 @@ impl Recovery<'_> {
         Ok(None)
     }
 
+    /// Seals a replica's segment at `next`, although it has later frames. An earlier recovery could not read it, so the raft
+    /// log has restored these frames in a new segment. Returns the chain at `next`, or `None` if no such segment proves that.
+    fn seal_before(&mut self, found: &OwnSegment, next: Offset) -> Result<Option<Chain>, LogError> {
+        if self.core.mode != Mode::Consensus {
+            return Ok(None);
+        }
+        let summary =
+            self.summary_up_to(found, next).map_err(|source| failed(&found.path, "walk", source))?;
+        let Some(summary) = summary.filter(|summary| self.has_successor(summary)) else { return Ok(None) };
+        self.seal_and_take(found, &summary, "frames that the next segment has too");
+        Ok(Some(summary.chain))
+    }
+
+    /// The summary of the frames before `end`. `None` unless they verify, and another frame begins there.
+    fn summary_up_to(&self, found: &OwnSegment, end: Offset) -> io::Result<Option<Summary>> {
+        // The digest of a compacted file covers all of its frames.
+        let Some(header) = found.header.filter(|header| header.digest.is_none()) else { return Ok(None) };
+        let begin = Expected { offset: header.base, chain: header.chain_start };
+        let mut walk =
+            Walk::new(found.file.as_ref(), self.tag, Depth::Full, FIRST_FRAME, found.len, Some(begin));
+        let mut summary = Summary::new(begin.offset, begin.chain);
+        while summary.end < end {
+            let Step::Frame(walked) = walk.step()? else { return Ok(None) };
+            summary.take(&walked);
+        }
+        let has_more = matches!(walk.step()?, Step::Frame(_));
+        Ok((summary.end == end && has_more).then_some(summary))
+    }
+
+    /// Whether a segment of this log continues the history after these frames.
+    fn has_successor(&self, summary: &Summary) -> bool {
+        let file = self.core.storage.open(&self.core.segment_path(self.id, summary.end), OpenMode::Read);
+        let header = file.and_then(|file| read_header(file.as_ref())).ok().flatten();
+        header.is_some_and(|header| {
+            (header.log, header.base, header.chain_start) == (self.id, summary.end, summary.chain)
+        })
+    }
+
+    /// Takes the frames of `summary` as the whole segment, also if they cannot be sealed now. `rest` describes the bytes after them.
+    fn seal_and_take(&mut self, found: &OwnSegment, summary: &Summary, rest: &str) {
+        if let Err(error) = self.write_seal(found, summary, rest) {
+            tracing::warn!(path = %found.path.display(), %error, "cannot seal this segment now; its frames are used, and the next start retries");
+        }
+        let mut facts = sealed(summary.end, summary.end_position);
+        facts.max_timestamp = Some(summary.max_timestamp);
+        self.segments.add(found.base, facts);
+    }
+
     /// Writes index and footer after the frames. First moves other bytes there to quarantine,
     /// unless they are zeros.
-    fn write_seal(&mut self, found: &OwnSegment, summary: &Summary) -> Result<(), LogError> {
+    fn write_seal(&mut self, found: &OwnSegment, summary: &Summary, rest: &str) -> Result<(), LogError> {
         let position = summary.end_position;
-        self.keep_copy(found, position, found.len, "an index or footer that does not verify")?;
+        self.keep_copy(found, position, found.len, rest)?;
         let bytes = summary.seal_bytes(self.tag);
         let io = |action| move |source| failed(&found.path, action, source);
         // A write into a part of a bad block would fail.

@@ -26,7 +26,7 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::core::{GroupStatus, Input, MemberChange, Members, Role};
+use tidelog_consensus::core::{GroupStatus, Input, MemberChange, Members, Remedy, Role};
 use tidelog_consensus::transport::{Directory, KnownIncarnation, KnownNode, Network, Seen};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_state::cluster::{NodeState, UNBOUND};
@@ -279,14 +279,18 @@ impl Membership {
         let due = self.state.stopped.due(&self.node.group_status(), self.node.clock().now());
         for (group, replica, help) in due {
             match help {
-                Help::Restart => replicas.resume(group, replica).await,
+                Help::Restart => _ = replicas.resume(group, replica).await,
+                Help::RestartOrReplace => {
+                    if replicas.resume(group, replica).await == Some(Remedy::RestartForAWhile) {
+                        self.give_up(group, replica).await;
+                    }
+                }
                 Help::Replace => self.give_up(group, replica).await,
             }
         }
     }
 
-    /// Lets the cluster replace a replica that has halted twice because of a bug, if its group works
-    /// without it.
+    /// Lets the cluster replace a replica that restarts have not helped, if its group works without it.
     async fn give_up(&self, group: GroupId, replica: ReplicaId) {
         if !self.node.may_replace(group, replica).await {
             return;

@@ -107,11 +107,24 @@ impl ReplicaError {
             | Self::AwaitsSplit { .. }
             | Self::Outdated { .. } => false,
         };
-        match (lost, self.is_bug()) {
-            (true, _) => Remedy::Replace,
-            (false, true) => Remedy::RestartOnce,
-            (false, false) => Remedy::Restart,
+        if lost {
+            Remedy::Replace
+        } else if self.is_bug() {
+            Remedy::RestartOnce
+        } else if self.has_unreadable_checkpoints() {
+            Remedy::RestartForAWhile
+        } else {
+            Remedy::Restart
         }
+    }
+
+    /// Whether no checkpoint of the group is usable, and the disk refuses to read one.
+    const fn has_unreadable_checkpoints(&self) -> bool {
+        matches!(
+            self,
+            Self::Apply(ApplyError::Checkpoint { source: CheckpointError::AllBad { refused: true, .. }, .. })
+                | Self::Checkpoint(CheckpointError::AllBad { refused: true, .. })
+        )
     }
 
     /// Whether our code has a bug, or the memory is damaged.

@@ -20,6 +20,9 @@
 //! majority without it. If the bug affects all replicas, there is no such leader, and nothing is
 //! given up.
 //!
+//! **Unreadable checkpoints.** A restart helps if the error passes, but a bad block stays. So after [`REFUSED_MAX`], the
+//! cluster may replace the replica under the same condition. As long as the group needs it, the restarts go on.
+//!
 //! Not here: how a replica restarts (`crate::runtime::replicas`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +35,8 @@ use tidelog_wire::ids::{GroupId, ReplicaId};
 
 /// The shortest and the longest pause.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// A disk that refuses to read the state of a replica for so long has probably lost it.
+const REFUSED_MAX: Duration = Duration::from_secs(12);
 
 /// Halted replicas, and those that were restarted recently.
 #[derive(Debug, Default)]
@@ -39,6 +44,8 @@ pub(in crate::runtime) struct Stopped {
     groups: BTreeMap<GroupId, Attempt>,
     /// Replicas that were restarted after a bug.
     restarted: BTreeSet<(GroupId, ReplicaId)>,
+    /// Since when the disk has refused to read the state of each replica, without a break.
+    refused_since: BTreeMap<(GroupId, ReplicaId), Duration>,
 }
 
 /// What to do about a halted replica.
@@ -46,6 +53,8 @@ pub(in crate::runtime) struct Stopped {
 pub(in crate::runtime) enum Help {
     /// Restart it.
     Restart,
+    /// Restart it. If the disk still refuses to read its state, replace it, if its group works without it.
+    RestartOrReplace,
     /// Replace it, if its group works without it.
     Replace,
 }
@@ -68,6 +77,7 @@ impl Stopped {
         if seeded!(LeaveHaltedReplica) {
             return Vec::new();
         }
+        self.note_refusals(statuses, now);
         let waits = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(is_transient);
         let mut due = Vec::new();
         for status in statuses.iter().filter(waits) {
@@ -75,16 +85,36 @@ impl Stopped {
             let attempt = self.groups.entry(status.group).or_insert(first);
             if now.saturating_sub(attempt.at) >= attempt.pause {
                 *attempt = Attempt { at: now, pause: attempt.pause.saturating_mul(2).min(PAUSE.1) };
-                let once =
-                    matches!(status.halted, Some(HaltReason::Outside { remedy: Remedy::RestartOnce, .. }));
-                let again = once && !self.restarted.insert((status.group, status.replica));
-                due.push((status.group, status.replica, if again { Help::Replace } else { Help::Restart }));
+                due.push((status.group, status.replica, self.next_help(status, now)));
             }
         }
         // A replica that soon halts again continues with the longer pause.
         self.groups.retain(|_, attempt| now.saturating_sub(attempt.at) <= PAUSE.1.saturating_mul(2));
         due
     }
+
+    fn note_refusals(&mut self, statuses: &[Arc<GroupStatus>], now: Duration) {
+        let before = std::mem::take(&mut self.refused_since);
+        for status in statuses.iter().filter(|status| has_remedy(status, Remedy::RestartForAWhile)) {
+            let replica = (status.group, status.replica);
+            self.refused_since.insert(replica, before.get(&replica).copied().unwrap_or(now));
+        }
+    }
+
+    fn next_help(&mut self, status: &GroupStatus, now: Duration) -> Help {
+        let replica = (status.group, status.replica);
+        if has_remedy(status, Remedy::RestartOnce) && !self.restarted.insert(replica) {
+            return Help::Replace;
+        }
+        match self.refused_since.get(&replica) {
+            Some(since) if now.saturating_sub(*since) >= REFUSED_MAX => Help::RestartOrReplace,
+            Some(_) | None => Help::Restart,
+        }
+    }
+}
+
+fn has_remedy(status: &GroupStatus, wanted: Remedy) -> bool {
+    matches!(status.halted, Some(HaltReason::Outside { remedy, .. }) if remedy == wanted)
 }
 
 /// Whether the cause of the halt may go away, so that a restart can help.

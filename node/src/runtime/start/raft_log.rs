@@ -203,14 +203,15 @@ pub(super) fn is_unreadable(raft_log: &dyn RaftLog) -> bool {
         && matches!(raft_log.replica(GroupId::META), Err(RaftLogError::Unreadable(_)))
 }
 
-/// Restarts a node that runs without its raft log, as soon as that opens.
+/// Restarts a node that runs without its raft log, as soon as the disk reads that.
 pub(super) async fn restart_when_readable(node: NodeHandle, config: NodeConfig) {
     let mut pause = RETRY_PAUSE.0;
     loop {
         node.executor().sleep(pause).await;
         let config = config.clone();
-        let opens = node.with_files(move |engine, _| attempt(&config, engine).is_ok()).await;
-        if opens.unwrap_or(false) {
+        let attempted = node.with_files(move |engine, _| attempt(&config, engine).map(drop)).await;
+        // A start keeps what it can of a damaged raft log.
+        if matches!(attempted, Ok(Ok(()) | Err(RaftLogError::Damaged { .. }))) {
             let why = "the disk reads the raft log again".to_owned();
             return node.demand(Reformat { given_up: GivenUp::Nothing, why });
         }

@@ -124,7 +124,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
         .map_err(|error| StartError::Interrupted { reason: error.to_string() })?
         .knowing(config.tuning.apply_version_max);
     let (mut starts, mut absent, mut loss) = (Vec::new(), Vec::new(), None);
-    let disk = Disk { engine: &engine, raft_log: raft_log.as_ref(), votes: &found.votes, identity };
+    let disk = Disk { engine: &engine, raft_log: raft_log.as_ref(), votes_file: &found, identity };
     for group in &groups {
         match disk.find(&mut machines, *group) {
             GroupStart::Replica(start) => starts.push(*start),
@@ -296,7 +296,7 @@ pub(super) struct Disk<'a> {
     /// The raft log.
     pub raft_log: &'a dyn RaftLog,
     /// The votes file as found.
-    pub votes: &'a BTreeMap<GroupId, Vote>,
+    pub votes_file: &'a VotesFound,
     /// The identity of the node.
     pub identity: Identity,
 }
@@ -330,7 +330,8 @@ impl Disk<'_> {
             }
             // The child of a split has not run yet. Its start reads the checkpoint again.
             (Err(_), None)
-                if machines.catalogue().parent(group).is_some() && !self.votes.contains_key(&group) =>
+                if machines.catalogue().parent(group).is_some()
+                    && !self.votes_file.votes.contains_key(&group) =>
             {
                 return GroupStart::Nothing;
             }
@@ -342,7 +343,7 @@ impl Disk<'_> {
         };
         match (log.replica, loaded) {
             (Some(replica), loaded) => {
-                let vote = self.votes.get(&group).copied();
+                let vote = self.votes_file.votes.get(&group).copied();
                 self.named(
                     machines,
                     group,
@@ -371,7 +372,7 @@ impl Disk<'_> {
     }
 
     fn is_unstarted_child(&self, checkpoint: &Checkpoint, replica: ReplicaId) -> bool {
-        let vote = self.votes.get(&checkpoint.group).copied();
+        let vote = self.votes_file.votes.get(&checkpoint.group).copied();
         Held { checkpoint: Some(checkpoint.into()), vote, ..Held::default() }.is_unstarted_child(replica)
     }
 
@@ -444,9 +445,10 @@ impl Disk<'_> {
         let replica = match loaded {
             Ok(Some(checkpoint)) => {
                 let replica = checkpoint.members.replica_on(self.identity.node);
-                replica.filter(|replica| {
-                    group == GroupId::META || !self.is_unstarted_child(&checkpoint, *replica)
-                })
+                // Without the raft log, only its vote shows that the child of a split has run.
+                let may_be_unstarted = group != GroupId::META && self.votes_file.damage.is_empty();
+                replica
+                    .filter(|replica| !(may_be_unstarted && self.is_unstarted_child(&checkpoint, *replica)))
             }
             Ok(None) => None,
             Err(_) => self.may_have(&machines.catalogue(), group).then_some(ReplicaId::ZERO),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 use tidelog_consensus::core::{CheckpointFacts, Members, ReplicaStart};
 use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, SimLog, SimLogOptions};
-use tidelog_consensus::votes::Vote;
+use tidelog_consensus::votes::{Vote, VotesFound};
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Engine, EntryId};
@@ -55,7 +55,8 @@ fn the_id_and_votes_of_a_removed_replica_are_no_evidence_of_a_loss() {
     let ended = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
     raft_log.write(&[ended], true).unwrap();
     let votes = BTreeMap::from([(group, Vote { group, replica, term: Term(4), vote: None })]);
-    let disk = Disk { engine: &engine, raft_log: &raft_log, votes: &votes, identity: engine.identity() };
+    let votes = VotesFound { votes, damage: Vec::new() };
+    let disk = Disk { engine: &engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };
     assert!(matches!(disk.find(&mut machines, group), GroupStart::Nothing));
 }
 
@@ -77,8 +78,8 @@ fn files_of_an_older_incarnation_are_no_evidence_against_the_new_one() {
     let raft_log = SimLog::open(sim.storage(), &data.join("raft"), SimLogOptions::default()).unwrap();
     let find = |engine: &Arc<Engine>| {
         let mut machines = Machines::open(Arc::clone(engine), &[]).unwrap();
-        let votes = BTreeMap::new();
-        let disk = Disk { engine, raft_log: &raft_log, votes: &votes, identity: engine.identity() };
+        let votes = VotesFound::default();
+        let disk = Disk { engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };
         drop(disk.find(&mut machines, GroupId::META));
         disk.find(&mut machines, GROUP)
     };
@@ -104,8 +105,8 @@ fn a_catalogue_that_cannot_be_opened_hides_no_loss() {
     let (engine, machines) = machines_with_a_batch(&sim);
     drop(machines);
     let raft_log = SimLog::open(sim.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap();
-    let votes = BTreeMap::new();
-    let disk = Disk { engine: &engine, raft_log: &raft_log, votes: &votes, identity: engine.identity() };
+    let votes = VotesFound::default();
+    let disk = Disk { engine: &engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };
     let mut machines = Machines::open(Arc::clone(&engine), &[]).unwrap().knowing(0);
     for group in [GroupId::META, GROUP] {
         assert!(matches!(disk.find(&mut machines, group), GroupStart::Forgotten(ReplicaId(1), _)), "{group}");

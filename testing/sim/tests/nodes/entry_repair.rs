@@ -229,6 +229,21 @@ fn a_node_with_an_unreadable_raft_log_joins_again_once_the_others_have_its_data(
     }
 }
 
+/// Regression: the read error passed, and the raft log turned out to be damaged. The node went on waiting for the error to pass.
+#[test]
+fn a_node_that_can_read_its_raft_log_again_restarts_although_that_is_damaged() {
+    cluster(BOTH[0]).play(async |cluster| {
+        let tail = cluster.begin_with_tail(&ALL).await;
+        cluster.kill_and_damage(&tail, [&[], &[], &[]]);
+        let mut content = cluster.spoil_raft_log(0);
+        cluster.start_these(&[0]).await;
+
+        content[2] ^= 1;
+        cluster.end_read_error(0, &content);
+        cluster.restart_on_demand(0, GivenUp::Nothing).await;
+    });
+}
+
 /// A fault of a storage network hits all nodes. No node may give up its raft log, or change a segment.
 #[test]
 fn nodes_that_all_cannot_read_their_raft_logs_continue_unharmed_after_the_error() {

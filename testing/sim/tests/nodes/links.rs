@@ -25,6 +25,8 @@ fn leaders_leave_a_node_with_lossy_links_and_return_once_these_are_repaired() {
         let settled = term(cluster);
         cluster.pause(Duration::from_secs(60)).await;
         assert_eq!(term(cluster), settled, "the group must not go back and forth");
+        let moves = rebalancing::plan(cluster).await.moves;
+        assert!(moves.is_empty(), "the plan must not wait for the group to return: {moves:?}");
 
         cluster.links.make_lossy(None);
         cluster.pause(Duration::from_secs(240)).await;

@@ -13,7 +13,7 @@ async fn ask(cluster: &Cluster, request: BalanceRequest) -> Result<Answer, Error
     cluster.broker(2).call(Request::Balance(request), Bytes::new()).await
 }
 
-async fn plan(cluster: &Cluster) -> BalancePlan {
+pub(crate) async fn plan(cluster: &Cluster) -> BalancePlan {
     match ask(cluster, BalanceRequest::Plan).await {
         Ok(Answer::Balancing(BalanceAnswer::Plan(plan))) => *plan,
         other => panic!("{other:?}"),

@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
-use tidelog_engine::storage::read_whole;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::{Position, read_whole};
+use tidelog_messages::protocol::{Answer, HealthRequest, Request};
 use tidelog_state::logs::LogCommand;
+use tidelog_wire::lengths::wide;
 
 use super::*;
 
@@ -124,5 +126,202 @@ fn records_that_all_disks_have_refused_are_served_when_the_error_passes() {
         for node in 0..NODES {
             assert_eq!(cluster.read_values(node, log).await, Vec::from_iter(0..RECORDS));
         }
+    });
+}
+
+/// A log whose active segment has three blocks, all covered by checkpoints. Returns the path of that segment too.
+async fn log_with_idle_segment(cluster: &mut Cluster) -> (GroupId, LogId, PathBuf) {
+    let (group, log) = cluster.begin().await;
+    let reader = cluster.node(0).reader(log).unwrap();
+    while reader.appended_bytes() < 10_000 {
+        cluster.append(group, log, 5).await;
+    }
+    cluster.pause(Duration::from_secs(40)).await;
+    assert_eq!(reader.segment_end(Offset::ZERO), reader.end());
+    (group, log, reader.segment_path(Offset::ZERO))
+}
+
+fn content(cluster: &Cluster, node: u64, segment: &std::path::Path) -> Vec<u8> {
+    read_whole(disk(cluster, node), segment, 1 << 20).unwrap_or_default()
+}
+
+/// Regression: two nodes had a bad block at the end of their active segment. Each retry wrote to that block again, so the
+/// partition stayed down.
+#[test]
+fn a_majority_whose_active_segments_end_in_bad_blocks_continues() {
+    without_scrubs().play(async |cluster| {
+        let (group, log, segment) = log_with_idle_segment(cluster).await;
+        let whole = content(cluster, 0, &segment);
+        let length = wide(whole.len());
+        for node in [1, 2] {
+            disk(cluster, node).spoil(&segment, length - 1..length).unwrap();
+        }
+
+        cluster.append(group, log, 6).await;
+        cluster.append(group, log, 7).await;
+
+        for node in [1, 2] {
+            let is_whole = |cluster: &Cluster| content(cluster, node, &segment).starts_with(&whole);
+            cluster.wait("the segment is as before", is_whole).await;
+        }
+        cluster.verdict(0, &[]).await;
+        let values = cluster.read_values(0, log).await;
+        assert_eq!(values.last(), Some(&7));
+        for node in [1, 2] {
+            assert_eq!(cluster.read_values(node, log).await, values);
+        }
+    });
+}
+
+/// Regression: a replica failed at the same write after each restart. Between the two, the verdict was healthy and allowed to
+/// stop another node.
+#[test]
+fn a_replica_that_fails_after_each_restart_never_counts_as_in_sync() {
+    without_scrubs().with_ordered_messages().play(async |cluster| {
+        let (group, log, segment) = log_with_idle_segment(cluster).await;
+        cluster.settle(group).await;
+        let fault = Fault::next(Operation::Write, Failure::Io).on_path(segment.to_str().unwrap());
+        disk(cluster, 2).inject(Fault { lasting: Lasting::Always, ..fault });
+        cluster.append(group, log, 6).await;
+        let is_halted = |cluster: &Cluster| cluster.node(2).status(group).map(|one| one.halted.is_some());
+        cluster.wait("the replica halts", |cluster| is_halted(cluster) == Some(true)).await;
+
+        let (mut statuses, broker) = (cluster.node(2).watch_statuses(), cluster.broker(2));
+        let end = cluster.now() + SOME_CHECKS;
+        let mut seen_running = 0;
+        while cluster.now() < end {
+            statuses.changed().await.unwrap();
+            seen_running += u32::from(is_halted(cluster) == Some(false));
+            let Ok(Answer::Report(report)) = broker.answer(Request::Health(HealthRequest::Report)).await
+            else {
+                panic!("no report")
+            };
+            assert!(report.replicas.iter().all(|one| one.group != group || one.halted.is_some()));
+        }
+        assert!(seen_running > 0, "the test has seen no restart");
+
+        disk(cluster, 2).clear_faults();
+        cluster.pause(Duration::from_secs(60)).await;
+        cluster.verdict(0, &[]).await;
+    });
+}
+
+/// Regression: a follower met a bad block when it sealed a segment. It only logged that, and the verdict stayed healthy.
+#[test]
+fn damage_that_only_the_seal_of_a_segment_meets_is_repaired() {
+    for is_readable in [false, true] {
+        without_scrubs().play(async |cluster| {
+            let (group, log, segment) = log_with_idle_segment(cluster).await;
+            let whole = content(cluster, 2, &segment);
+            cluster.kill(2);
+            match is_readable {
+                true => disk(cluster, 2).flip_bit(&segment, Position(5_000), 0).unwrap(),
+                false => disk(cluster, 2).spoil(&segment, 5_000..5_001).unwrap(),
+            }
+            cluster.start(2).await;
+            cluster.settle(group).await;
+
+            let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset::ZERO } };
+            cluster.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
+            cluster.append(group, log, 6).await;
+
+            let is_whole = |cluster: &Cluster| content(cluster, 2, &segment).starts_with(&whole);
+            cluster.wait("the segment is as before", is_whole).await;
+        });
+    }
+}
+
+/// Kills a node, and makes the first block of its files below `path` unreadable.
+fn kill_and_spoil(cluster: &mut Cluster, node: u64, path: &str) {
+    cluster.kill(node);
+    let path = PathBuf::from(tidelog_sim::node::DATA).join(path);
+    let mut files = disk(cluster, node).files();
+    files.retain(|file| file.starts_with(&path));
+    assert!(!files.is_empty(), "{} has no file", path.display());
+    for file in files {
+        disk(cluster, node).spoil(&file, 0..1).unwrap();
+    }
+}
+
+/// Regression: one unreadable block in `votes` kept a node from starting, although its raft log has the same votes.
+#[test]
+fn a_node_with_a_bad_block_in_its_votes_starts_with_its_replicas() {
+    without_scrubs().play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        cluster.settle(group).await;
+        let replica = |cluster: &Cluster| cluster.node(REFUSING).status(group).unwrap().replica;
+        let before = replica(cluster);
+        kill_and_spoil(cluster, REFUSING, "votes");
+        cluster.start(REFUSING).await;
+
+        cluster.append(group, log, 3).await;
+        cluster.wait_for_records(log, 4).await;
+        assert_eq!(replica(cluster), before);
+    });
+}
+
+/// Regression: if the disk could read no checkpoint of a group, its replica stayed halted for good. With wrong bytes
+/// in the same files, the cluster replaced it within seconds.
+#[test]
+fn a_replica_whose_checkpoints_stay_unreadable_is_replaced() {
+    for is_meta in [false, true] {
+        without_scrubs().play(async |cluster| {
+            let (log, _) = log_with_old_segment(cluster).await;
+            let data_group = cluster.node(0).catalogue().channel("orders").unwrap().groups[0];
+            let group = if is_meta { GroupId::META } else { data_group };
+            kill_and_spoil(cluster, REFUSING, &format!("checkpoints/{group}"));
+            cluster.start(REFUSING).await;
+
+            cluster.pause(SOME_CHECKS).await;
+            cluster.verdict(0, &[]).await;
+            assert_eq!(cluster.read_values(REFUSING, log).await, Vec::from_iter(0..RECORDS));
+        });
+    }
+}
+
+/// No replica may give itself up while the common storage of all nodes is away.
+#[test]
+fn checkpoints_that_all_disks_have_refused_are_used_when_the_error_passes() {
+    without_scrubs().play(async |cluster| {
+        let (log, _) = log_with_old_segment(cluster).await;
+        let group = cluster.node(0).catalogue().channel("orders").unwrap().groups[0];
+        let replicas = |cluster: &Cluster| {
+            Vec::from_iter((0..NODES).map(|node| cluster.node(node).status(group).unwrap().replica))
+        };
+        let before = replicas(cluster);
+        for node in 0..NODES {
+            cluster.kill(node);
+            refuse_reads(cluster, node, &PathBuf::from(format!("checkpoints/{group}")));
+        }
+        for node in 0..NODES {
+            cluster.start(node).await;
+        }
+        cluster.pause(SOME_CHECKS).await;
+
+        for node in 0..NODES {
+            disk(cluster, node).clear_faults();
+        }
+        cluster.wait_for_records(log, RECORDS).await;
+        cluster.verdict(0, &[]).await;
+        assert_eq!(replicas(cluster), before);
+    });
+}
+
+/// Regression: a read of the newest record passed a bad block on its way there. The node only logged that.
+#[test]
+fn a_bad_block_that_a_read_only_passes_is_repaired() {
+    without_scrubs().play(async |cluster| {
+        let (group, log, segment) = log_with_idle_segment(cluster).await;
+        let whole = content(cluster, 2, &segment);
+        cluster.kill(2);
+        disk(cluster, 2).spoil(&segment, 5_000..5_001).unwrap();
+        cluster.start(2).await;
+        cluster.settle(group).await;
+
+        let reader = cluster.node(2).reader(log).unwrap();
+        reader.read(Offset(reader.end().get() - 1), 1).unwrap();
+
+        let is_whole = |cluster: &Cluster| content(cluster, 2, &segment).starts_with(&whole);
+        cluster.wait("the segment is as before", is_whole).await;
     });
 }
