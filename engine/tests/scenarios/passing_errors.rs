@@ -1,10 +1,12 @@
 //! A replica cannot read its active segment during a recovery, and then the error passes.
 
+use tidelog_engine::log::{BatchPlace, LogError};
 use tidelog_engine::storage::sim_disk::{Call, Failure, Fault, Operation};
+use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::Offset;
 
 use crate::recovery_rows::{bases, crashed, read_around, refuse, reopen};
-use crate::world::{LOG, append, log_files, make_checkpoint, segment_path, verify_segment};
+use crate::world::{CONFIG, LOG, append, engine, log_files, make_checkpoint, segment_path, verify_segment};
 
 /// Regression: recovery tested the block with a write. That destroyed the first frame above the checkpoint, and all others were cut.
 #[test]
@@ -53,4 +55,27 @@ fn a_segment_that_was_left_unread_is_sealed_where_the_next_one_begins() {
         let (offsets, errors) = read_around(&log.writer.reader());
         assert_eq!((offsets.len(), errors.len()), (usize::try_from(2 * restored).unwrap(), 0));
     }
+}
+
+/// Regression: the raft log only referred to a frame above the checkpoint. Recovery left its unreadable file and went on in
+/// a new one, so the seal of the old file would have cut that frame.
+#[test]
+fn a_segment_with_a_pinned_frame_is_not_left_unread() {
+    let (disk, state) = crashed(3, 8);
+    let before = log_files(&disk);
+    let mut reference = FieldWriter::new();
+    let frame_bytes = 100_u32;
+    reference.put(&LOG).put(&state.active_base).put(&state.active_position.get()).put(&frame_bytes);
+    let place: BatchPlace = FieldReader::new(reference.as_slice()).get("place").unwrap();
+    let engine = engine(&disk);
+    let _pin = engine.pin_frames(&[place]);
+    refuse(&disk, Operation::Open, segment_path(0).to_str().unwrap());
+
+    let opened = engine.open_log(LOG, CONFIG, Some(&state));
+
+    assert!(matches!(opened, Err(LogError::FramesNeeded { .. })), "{:?}", opened.err());
+    disk.clear_faults();
+    let (_, recovery) = engine.open_log(LOG, CONFIG, Some(&state)).unwrap();
+    assert_eq!(recovery.kept_frames, 5);
+    assert_eq!(log_files(&disk), before);
 }

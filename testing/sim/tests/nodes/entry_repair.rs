@@ -259,6 +259,7 @@ fn nodes_that_all_cannot_read_their_raft_logs_continue_unharmed_after_the_error(
             let all_wait = |cluster: &Cluster| (0..NODES).all(|number| cluster.demanded(number).is_none());
             cluster.throughout(Duration::from_secs(40), "all nodes wait", all_wait).await;
             assert_eq!(segments(cluster), before, "{stored:?}");
+            assert!(cluster.node(0).reader(tail.written.log).is_none(), "the log stays closed");
 
             ALL.iter().for_each(|number| cluster.end_read_error(*number, &contents[*number]));
             let all_read = |cluster: &Cluster| (0..NODES).all(|number| cluster.demanded(number).is_some());

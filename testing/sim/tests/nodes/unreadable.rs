@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_messages::protocol::{Answer, HealthRequest, Request};
+use tidelog_node::runtime::FoundingPlan;
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::lengths::wide;
 
@@ -323,5 +324,35 @@ fn a_bad_block_that_a_read_only_passes_is_repaired() {
 
         let is_whole = |cluster: &Cluster| content(cluster, 2, &segment).starts_with(&whole);
         cluster.wait("the segment is as before", is_whole).await;
+    });
+}
+
+/// Regression: a new replica waited for records that no other replica could read. The verdict took it for an intact copy.
+#[test]
+fn a_new_replica_is_empty_until_it_has_its_first_snapshot() {
+    without_scrubs().play(async |cluster| {
+        let (log, segment) = log_with_old_segment(cluster).await;
+        let group = cluster.node(0).catalogue().channel("orders").unwrap().groups[0];
+        let is_empty = |cluster: &Cluster, number| {
+            let node = cluster.node(number);
+            node.status(group).map(|status| node.is_empty_replica(&status))
+        };
+        cluster.kill(2);
+        cluster.nodes[2].disk = SimDisk::new(2);
+        let hosts = cluster.nodes.iter().map(|node| node.id).collect();
+        cluster.nodes[2].start = Start::ByRule(FoundingPlan { hosts, ..FoundingPlan::default() });
+        for node in [0, 1] {
+            refuse_reads(cluster, node, &segment);
+        }
+
+        cluster.start(2).await;
+        cluster.wait("the new replica is empty", |cluster| is_empty(cluster, 2) == Some(true)).await;
+        assert_eq!(is_empty(cluster, 0), Some(false));
+
+        for node in [0, 1] {
+            disk(cluster, node).clear_faults();
+        }
+        cluster.wait_for_records(log, RECORDS).await;
+        cluster.wait("the new replica has records", |cluster| is_empty(cluster, 2) == Some(false)).await;
     });
 }
