@@ -221,6 +221,8 @@ pub struct SimNode {
     pub damaged: BTreeSet<LogId>,
     /// Each segment that was ever damaged, with the position and the value of each changed byte.
     pub damaged_files: BTreeMap<(LogId, Offset), Vec<(u64, u8)>>,
+    /// Each segment that ever had an unreadable block. A write into a part of that block fails.
+    pub spoiled_files: BTreeSet<PathBuf>,
 }
 
 /// A process of a node.
@@ -290,6 +292,7 @@ impl SimNode {
             has_lost: false,
             damaged: BTreeSet::new(),
             damaged_files: BTreeMap::new(),
+            spoiled_files: BTreeSet::new(),
         }
     }
 

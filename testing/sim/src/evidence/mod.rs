@@ -18,7 +18,7 @@ pub(crate) use requests::Served;
 pub(crate) use segments::FILE_BYTES_MAX;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -362,7 +362,10 @@ impl World {
             // Without its raft log, a node may not know which replica it had.
             let is_unknown = state.has_lost && replica == ReplicaId::ZERO;
             // The recovery of a log may need more space than the reserve has.
-            let is_refused = state.refuses || state.is_full && seen.contains("E1263");
+            let lacks_space = state.is_full && seen.contains("E1263");
+            let names_file = |path: &PathBuf| seen.contains(path.to_string_lossy().as_ref());
+            let met_bad_block = seen.contains("E0103") && state.spoiled_files.iter().any(names_file);
+            let is_refused = state.refuses || lacks_space || met_bad_block;
             is_unknown || state.forgot.contains(&(group, replica)) || is_refused && !why.lost_state()
         });
         let is_retired = *why == HaltReason::Retired && self.may_be_retired(node);

@@ -244,6 +244,9 @@ impl World {
         if done.is_err() {
             return;
         }
+        if seen == Seen::BlockUnreadable {
+            state.spoiled_files.insert(path.clone());
+        }
         state.disk.drop_caches();
         state.damaged.insert(*log);
         let changed = usize::try_from(position).ok().and_then(|position| bytes.get(position));
