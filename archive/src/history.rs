@@ -15,10 +15,22 @@
 //!
 //! Chains prove nothing across a lost segment. [`Archive::history`] continues before such a gap, and lets its caller
 //! judge the segments there by their leader epochs.
+//!
+//! They also prove nothing where two segments overlap. A replica that cannot read its newest segment begins another one, so
+//! replicas may divide the same records differently. Then the next leader continues inside the last segment of the one before:
+//!
+//! ```text
+//! 0..100                                the nodes removed these records
+//!     40..140 --- 140..240              the next leader had 0..40 and 40..140
+//! ```
+//! Such a segment is judged like one before a gap. It counts only if the log needs it: it may be less compacted than the later ones.
+//! In a history, both the first offsets and the ends rise.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use tidelog_wire::ids::{Chain, Offset};
+use tidelog_engine::log::LogReader;
+use tidelog_wire::ids::{Chain, LeaderEpoch, Offset};
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
@@ -38,7 +50,8 @@ pub enum Inclusion {
 
 impl Archive {
     /// The `segments` of one log that lead to the offset and chain `end`, or else to the newest record. They are in
-    /// order, and may have gaps. `known` is a further offset and chain of the log.
+    /// order, and may have gaps and overlaps. `known` is a further offset and chain of the log.
+    /// The caller needs no record below `start`.
     ///
     /// Chains link the segments between two gaps, so `judge` decides for all of them by the manifest of the last one.
     /// It gets `None` for a lost manifest, and then also judges the segment before. If `end` is set and there is no
@@ -49,6 +62,7 @@ impl Archive {
     pub async fn history(
         &self,
         mut segments: Vec<ArchivedSegment>,
+        start: Offset,
         end: Option<(Offset, Chain)>,
         known: Option<(Offset, Chain)>,
         judge: impl Fn(Option<&Manifest>) -> Inclusion + Send,
@@ -56,9 +70,10 @@ impl Archive {
         // Each round removes a segment.
         'rounds: loop {
             let last = if end.is_some() { end } else { self.newest_end(&segments).await? };
-            let mut history = last.map(|last| history_with_gaps(segments.clone(), last)).unwrap_or_default();
+            let mut history =
+                last.map(|last| history_with_gaps(segments.clone(), start, last)).unwrap_or_default();
             let mut proven = end.or(known);
-            for segment in history.clone().into_iter().rev() {
+            for (place, segment) in history.clone().into_iter().enumerate().rev() {
                 if proven != Some((segment.end, segment.chain_end)) {
                     let manifest = match self.manifest(&segment).await {
                         Err(error) if error.is_loss() => None,
@@ -72,16 +87,59 @@ impl Archive {
                             continue 'rounds;
                         }
                         Inclusion::Stop => {
-                            history.retain(|later| later.end > segment.end);
+                            history.drain(..=place);
                             break;
                         }
                     }
                 }
                 proven = Some((segment.base, segment.chain_start));
             }
+            history.dedup_by(|later, earlier| later.end <= earlier.end);
             return Ok(history);
         }
     }
+
+    /// The [history](Archive::history) that leads to the records of `log` on a node. These begin at the offset and chain `end`.
+    ///
+    /// **Where chains link nothing, a node needs another proof.** One leader writes all records of a leader epoch, and an unsafe
+    /// recovery raises the epoch. So a segment belongs to the log if both have the same epoch at its last offset.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn history_before(
+        &self,
+        segments: Vec<ArchivedSegment>,
+        start: Offset,
+        log: &LogReader,
+        end: (Offset, Chain),
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        self.history(segments, start, Some(end), None, |manifest| judge_by_epoch(log, manifest)).await
+    }
+}
+
+/// Restored records have no leader epoch. Their segments end the search, so that it does not read all manifests of the log in vain.
+fn judge_by_epoch(log: &LogReader, manifest: Option<&Manifest>) -> Inclusion {
+    let Some(Manifest { segment, last_epoch, .. }) = manifest else { return Inclusion::Skip };
+    let last_offset = segment.end.get().checked_sub(1).map(Offset);
+    match last_offset.and_then(|last| log.epoch_at(last)) {
+        None => Inclusion::Stop,
+        Some(_) if *last_epoch == LeaderEpoch::ZERO => Inclusion::Stop,
+        Some(epoch) if epoch == *last_epoch => Inclusion::Take,
+        Some(_) => Inclusion::Skip,
+    }
+}
+
+/// The first offset from which `history` has all records up to `until`. That is `until` if it lacks the record before.
+#[must_use]
+pub fn complete_from(history: &[ArchivedSegment], until: Offset) -> Offset {
+    let mut start = until;
+    for segment in history.iter().rev().skip_while(|segment| segment.base >= until) {
+        if segment.end < start {
+            break;
+        }
+        start = segment.base;
+    }
+    start
 }
 
 /// The segment that ends at some offset and chain, and the start of the longest history up to there.
@@ -108,19 +166,32 @@ pub fn history_up_to(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Ve
     back_from(&reached(segments), end)
 }
 
-/// As [`history_up_to`], and continues before each gap with the segment that ends last. A segment that ends
-/// where the gap ends has another chain there, so it belongs to another history.
-fn history_with_gaps(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Vec<ArchivedSegment> {
+/// As [`history_up_to`], and continues where no chain does: above `start` with a segment that overlaps, or else with the one that
+/// ends last before the gap. A segment that ends where the gap ends has another chain there, so it belongs to another history.
+fn history_with_gaps(
+    segments: Vec<ArchivedSegment>,
+    start: Offset,
+    last: (Offset, Chain),
+) -> Vec<ArchivedSegment> {
     let reaching = reached(segments);
-    let (mut parts, mut next) = (Vec::new(), Some(end));
-    // The offset falls with each step, so this ends.
+    let (mut parts, mut next) = (Vec::new(), Some(last));
+    // The end of the gap falls with each step, so this ends.
     while let Some(end) = next {
         let part = back_from(&reaching, end);
         let gap_end = part.first().map_or(end.0, |first| first.base);
-        next = reaching.range(..(gap_end, Chain::ZERO)).next_back().map(|(end, _)| *end);
+        let overlap = overlapping(&reaching, gap_end..last.0).filter(|_| gap_end > start);
+        let before_gap = reaching.range(..(gap_end, Chain::ZERO)).next_back().map(|(end, _)| *end);
+        next = overlap.or(before_gap);
         parts.push(part);
     }
     parts.into_iter().rev().flatten().collect()
+}
+
+/// The end of a segment that begins before `offsets`, and ends inside them.
+fn overlapping(reaching: &Reached, offsets: Range<Offset>) -> Option<(Offset, Chain)> {
+    let ending_later = reaching.range((offsets.start.plus(1), Chain::ZERO)..);
+    let mut ending_inside = ending_later.take_while(|((end, _), _)| *end < offsets.end);
+    ending_inside.find(|(_, found)| found.segment.base < offsets.start).map(|(end, _)| *end)
 }
 
 fn reached(mut segments: Vec<ArchivedSegment>) -> Reached {
@@ -193,11 +264,34 @@ mod tests {
     }
 
     #[test]
+    fn a_history_continues_with_a_segment_of_a_replica_that_divided_the_records_differently() {
+        let ours = [segment(0, 10, 0, 1), segment(10, 20, 1, 2)];
+        let theirs = [segment(14, 24, 7, 8), segment(24, 34, 8, 9)];
+        let history = history_with_gaps([theirs, ours].concat(), Offset(13), (Offset(34), Chain(9)));
+        assert_eq!(history, [ours, theirs].concat());
+        assert_eq!(complete_from(&history, Offset(34)), Offset::ZERO);
+    }
+
+    /// The earlier segment may have a key whose tombstone the later ones have lost by compaction.
+    #[test]
+    fn a_history_has_no_overlap_that_the_log_does_not_need() {
+        let [earlier, later] = [segment(10, 20, 1, 2), segment(14, 24, 7, 8)];
+        assert_eq!(history_with_gaps(vec![earlier, later], Offset(14), (Offset(24), Chain(8))), [later]);
+    }
+
+    #[test]
+    fn an_overlap_may_span_several_segments() {
+        let all =
+            vec![segment(0, 20, 0, 2), segment(4, 7, 5, 6), segment(7, 18, 6, 7), segment(18, 25, 7, 8)];
+        assert_eq!(history_with_gaps(all.clone(), Offset::ZERO, (Offset(25), Chain(8))), all);
+    }
+
+    #[test]
     fn a_restore_continues_before_a_gap_but_not_in_another_history() {
         let [one, three, four] = [segment(0, 10, 0, 1), segment(20, 30, 2, 3), segment(30, 40, 3, 4)];
         let all = vec![one, segment(10, 20, 1, 9), three, four];
-        assert_eq!(history_with_gaps(all.clone(), (Offset(30), Chain(3))), [one, three]);
-        assert_eq!(history_with_gaps(all, (Offset(50), Chain(5))), [one, three, four]);
+        assert_eq!(history_with_gaps(all.clone(), Offset::ZERO, (Offset(30), Chain(3))), [one, three]);
+        assert_eq!(history_with_gaps(all, Offset::ZERO, (Offset(50), Chain(5))), [one, three, four]);
     }
 
     #[test]

@@ -183,7 +183,7 @@ impl ArchivedState {
     }
 
     /// The archived segments of a log that belong to this state, in order and perhaps with gaps. They lead to the
-    /// offset and chain `end` of a backup, or else to the newest record.
+    /// offset and chain `end` of a backup, or else to the newest record. The caller needs no record below `start`.
     ///
     /// An unsafe recovery leaves the segments that it has discarded in the archive. So a backup, its listing and a
     /// restore all choose their segments here.
@@ -194,6 +194,7 @@ impl ArchivedState {
         &self,
         archive: &Archive,
         segments: Vec<ArchivedSegment>,
+        start: Offset,
         end: Option<(Offset, Chain)>,
     ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
         let known = segments.first().and_then(|first| self.logs.get(&first.log));
@@ -201,7 +202,7 @@ impl ArchivedState {
             let is_discarded = manifest.is_some_and(|manifest| self.contradicts(manifest, end.is_some()));
             if is_discarded { Inclusion::Skip } else { Inclusion::Take }
         };
-        archive.history(segments, end, known.map(|known| (known.end, known.chain)), judge).await
+        archive.history(segments, start, end, known.map(|known| (known.end, known.chain)), judge).await
     }
 
     /// Whether the log had a higher leader epoch at the last offset of a segment. For a backup, an epoch that began

@@ -8,9 +8,6 @@
 //! - otherwise after some answers that were based on something that the listing lacks.
 //!
 //! The last rule limits the requests that a client can cause with offsets that are not archived.
-//!
-//! **A node reads before a lost segment only with a proof.** One leader writes all records of a leader epoch, and an
-//! unsafe recovery raises the epoch. So a segment belongs to the log if both have the same epoch at its last offset.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -19,13 +16,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use lru::LruCache;
 use tidelog_engine::log::LogReader;
-use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::history::Inclusion;
+use crate::history::complete_from;
 use crate::locked;
-use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 
 /// Logs whose segments are remembered.
@@ -42,28 +38,10 @@ pub(super) struct Before {
     pub(super) log: LogReader,
 }
 
-impl Before {
-    /// Whether a segment before a gap belongs to the log. Restored records have no leader epoch. Their segments end
-    /// the search, so that it does not read all manifests of the log in vain.
-    fn judge(&self, manifest: Option<&Manifest>) -> Inclusion {
-        let Some(Manifest { segment, last_epoch, .. }) = manifest else { return Inclusion::Skip };
-        match segment.end.get().checked_sub(1).and_then(|last| self.log.epoch_at(Offset(last))) {
-            Some(epoch) if *last_epoch > LeaderEpoch::ZERO => {
-                if epoch == *last_epoch {
-                    Inclusion::Take
-                } else {
-                    Inclusion::Skip
-                }
-            }
-            Some(_) | None => Inclusion::Stop,
-        }
-    }
-}
-
 /// The archived segments of one log, as of some moment.
 #[derive(Debug)]
 pub(super) struct Listing {
-    /// One history, in order. It has gaps where the store has lost segments.
+    /// One history, in order. It has gaps where the store has lost segments. Segments may overlap.
     pub(super) segments: Vec<ArchivedSegment>,
     /// Largest record timestamp of segments. Filled by searches.
     newest: Mutex<BTreeMap<ArchivedSegment, TimestampMs>>,
@@ -87,13 +65,7 @@ impl Listing {
 
     /// The first offset from which the segments reach `until` without a gap. `None` if none has the record before it.
     pub(super) fn start_before(&self, until: Offset) -> Option<Offset> {
-        let mut start = until;
-        for segment in self.segments.iter().rev().skip_while(|segment| segment.base >= until) {
-            if segment.end < start {
-                break;
-            }
-            start = segment.base;
-        }
+        let start = complete_from(&self.segments, until);
         (start < until).then_some(start)
     }
 
@@ -192,8 +164,9 @@ impl Listings {
     ) -> Result<Arc<Listing>, ArchiveError> {
         let segments = match before {
             Some(before) => {
-                let all = archive.all_segments(log).await?;
-                archive.history(all, Some(before.start), None, |manifest| before.judge(manifest)).await?
+                let stored = archive.stored_log(log).await?;
+                let log_start = stored.start();
+                archive.history_before(stored.segments, log_start, &before.log, before.start).await?
             }
             None => archive.segments(log).await?,
         };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tidelog_archive::{Archive, ArchivedSegment, Inclusion, MemoryObjects, history_up_to};
+use tidelog_wire::ids::Offset;
 
 use crate::world::{ARCHIVE, LOG, Node, SMALL, downloaded, now};
 
@@ -60,7 +61,8 @@ fn segments_before_a_gap_are_left_out() {
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments[2..]);
     let (all, last) = (now(archive.all_segments(LOG)).unwrap(), segments.last().unwrap());
     let restored =
-        now(archive.history(all, Some((last.end, last.chain_end)), None, |_| Inclusion::Take)).unwrap();
+        now(archive.history(all, Offset::ZERO, Some((last.end, last.chain_end)), None, |_| Inclusion::Take))
+            .unwrap();
     assert_eq!(restored, [&segments[..1], &segments[2..]].concat(), "a restore gets both parts");
     // The next upload closes the gap.
     assert_eq!(upload_all(&node, &archive), segments);

@@ -61,9 +61,9 @@ pub enum CheckpointFault {
     /// The checksum matches, but a field is invalid or a reserved byte is not zero.
     #[error("{0}, although the checksum matches")]
     Field(#[from] MalformedField),
-    /// The file cannot be read because of a disk error.
-    #[error("it cannot be read: {kind}")]
-    Unreadable { kind: std::io::ErrorKind },
+    /// The file cannot be read because of a disk error. `errno` is the operating system's number for it.
+    #[error("it cannot be read: {}", errno.map_or_else(|| (*kind).into(), std::io::Error::from_raw_os_error))]
+    Unreadable { kind: std::io::ErrorKind, errno: Option<i32> },
     /// A valid checkpoint, but of another group or entry than its file name states.
     #[error("its content does not match its file name")]
     Misplaced,

@@ -220,7 +220,9 @@ pub(crate) fn read(
     let bytes = match read_whole(storage, &path, CHECKPOINT_BYTES_MAX) {
         Ok(bytes) => Bytes::from(bytes),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => return Err(CheckpointFault::NotACheckpoint),
-        Err(error) => return Err(CheckpointFault::Unreadable { kind: error.kind() }),
+        Err(error) => {
+            return Err(CheckpointFault::Unreadable { kind: error.kind(), errno: error.raw_os_error() });
+        }
     };
     Checkpoint::decode(&bytes).and_then(|checkpoint| {
         if checkpoint.group == group && checkpoint.applied == entry {
@@ -267,7 +269,7 @@ pub(crate) fn verify(
         }
         match read(storage, &dir, group, entry) {
             // A newer checkpoint has replaced it meanwhile.
-            Ok(_) | Err(CheckpointFault::Unreadable { kind: ErrorKind::NotFound }) => {}
+            Ok(_) | Err(CheckpointFault::Unreadable { kind: ErrorKind::NotFound, .. }) => {}
             Err(fault) => verified.bad.push((path, fault)),
         }
     }

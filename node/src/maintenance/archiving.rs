@@ -44,7 +44,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, history_up_to};
+use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, complete_from};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_engine::storage::Storage;
@@ -305,12 +305,21 @@ impl Archiving {
         Ok(())
     }
 
-    /// The segments that only the archive has, and that lead to the records of `reader`. `None` if the start
-    /// of these has just moved, or is damaged.
-    fn before(&self, reader: &LogReader) -> Option<Vec<ArchivedSegment>> {
+    /// The segments from `log_start` on that only the archive has, and that lead to the records of `reader` without a gap.
+    /// `None` if the start of these has just moved, or is damaged.
+    async fn before(
+        &self,
+        reader: &LogReader,
+        log_start: Offset,
+    ) -> Result<Option<Vec<ArchivedSegment>>, ReplicaError> {
         let local = reader.start();
-        let chain = reader.chain_at(local).ok()?;
-        Some(history_up_to(self.archived.below(reader.log(), local), (local, chain)))
+        let Ok(chain) = reader.chain_at(local) else { return Ok(None) };
+        let mut below = self.archived.below(reader.log(), local);
+        below.retain(|segment| segment.end > log_start);
+        let mut history = self.archive.history_before(below, log_start, reader, (local, chain)).await?;
+        let first = complete_from(&history, local);
+        history.retain(|segment| segment.base >= first);
+        Ok(Some(history))
     }
 
     /// The oldest sealed segments of a log that are not archived. Leaves out those that must wait for their

@@ -128,7 +128,8 @@ impl Store {
         let mut partitions = Vec::new();
         for BackupLog { channel, log, start, end, segment_end, .. } in &backup.logs {
             let stored = self.stored.get(log).cloned().unwrap_or_default().for_backup();
-            let segments = state.history(&self.archive, stored.segments.clone(), Some(*segment_end)).await?;
+            let segments =
+                state.history(&self.archive, stored.segments.clone(), *start, Some(*segment_end)).await?;
             let present = segments.into_iter().filter(|segment| self.whole.contains_key(segment));
             let Absent { removed, lost } =
                 stored.absent(*start..*end, present.map(|segment| segment.base..segment.end));
@@ -166,7 +167,7 @@ impl Store {
         self.stored.get(log).is_some_and(|StoredLog { segments, .. }| {
             let linked = history_up_to(segments.clone(), *segment_end);
             let from = linked.first().map_or(segment_end.0, |first| first.base);
-            segments.iter().any(|segment| *start < segment.end && segment.end < from)
+            segments.iter().any(|segment| *start < segment.end && segment.base < from)
         })
     }
 }

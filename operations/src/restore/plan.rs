@@ -203,7 +203,7 @@ impl Source {
         let BackupLog { log, start, end, chain, segment_end, .. } = *saved;
         let stored = self.stored.get(&log).cloned().unwrap_or_default().for_backup();
         let mut segments =
-            self.state.history(&self.archive, stored.segments.clone(), Some(segment_end)).await?;
+            self.state.history(&self.archive, stored.segments.clone(), start, Some(segment_end)).await?;
         segments.retain(|segment| segment.end > start && segment.base < end && start < end);
         Ok(SavedLog {
             log,
@@ -222,7 +222,8 @@ impl Source {
         let (mut stored, extent) =
             (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
         let closed_at = self.state.closed_ends.get(&log).copied();
-        let mut segments = self.state.history(&self.archive, stored.segments.clone(), None).await?;
+        let needed = stored.start().max(extent.unwrap_or_default().start);
+        let mut segments = self.state.history(&self.archive, stored.segments.clone(), needed, None).await?;
         // A recorded start beyond the end may be that of a discarded history.
         let end = segments.last().map(|last| last.end).max(extent.map(|extent| extent.end)).max(closed_at);
         stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
@@ -312,7 +313,10 @@ fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &
         other.end > saved.start.max(saved.stored.start()) && saved.segments.binary_search(other).is_err()
     });
     restored.left_out.extend(others.map(|ArchivedSegment { base, end, .. }| {
-        format!("{place}: a segment {base}..{end} of a history that an unsafe recovery has ended")
+        format!(
+            "{place}: a segment {base}..{end} of a history that an unsafe recovery has ended, or of a replica that \
+             divided the same records differently"
+        )
     }));
     let has_manifest = |base, chain| {
         saved.stored.segments.iter().any(|segment| (segment.base, segment.chain_end) == (base, chain))

@@ -43,6 +43,8 @@ pub(super) struct Reading {
     pub(super) aborted_at_gaps: usize,
     /// The offset of the next batch behind the copy, once that has stopped.
     ahead: Offset,
+    /// The segments before the current one had the records below this offset. Segments may overlap.
+    read_before: Offset,
     /// Whether records before the next batch are lost.
     is_broken: bool,
     known: Option<(Offset, Chain)>,
@@ -66,6 +68,7 @@ impl Reading {
             transactions: Tracker::new(saved.recorded.clone(), until),
             aborted_at_gaps: 0,
             ahead: end,
+            read_before: end,
             is_broken: false,
             known,
             ends_at_known,
@@ -137,6 +140,7 @@ impl Reading {
             foreign: Vec::new(),
             only: None,
         };
+        self.read_before = if self.stopped_at.is_some() { self.ahead } else { self.history.end };
         let mut failed = None;
         let mut take = |dumped: Dumped<'_>| {
             self.take(dumped, steps).unwrap_or_else(|why| {
@@ -155,6 +159,9 @@ impl Reading {
                 let offsets =
                     batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
                 let offsets = offsets.ok_or("a batch has a negative offset")?;
+                if offsets.end <= self.read_before {
+                    return Ok(self.pass_repeated(offsets.end, chain));
+                }
                 if self.stopped_at.is_some() {
                     return Ok(self.look_ahead(offsets, Some(&batch)));
                 }
@@ -170,10 +177,14 @@ impl Reading {
                 }
                 self.send(offsets, Some(&batch), chain, steps)
             }
-            Dumped::Removed { offsets, .. } if self.stopped_at.is_some() => {
-                Ok(self.look_ahead(offsets, None))
-            }
             Dumped::Removed { offsets, chain } => {
+                let offsets = offsets.start.max(self.read_before)..offsets.end;
+                if offsets.is_empty() {
+                    return Ok(self.pass_repeated(offsets.end, chain));
+                }
+                if self.stopped_at.is_some() {
+                    return Ok(self.look_ahead(offsets, None));
+                }
                 // Compaction joins its gaps, also across the end of a backup.
                 let end = self
                     .known
@@ -187,6 +198,13 @@ impl Reading {
             // The next batch shows which offsets are lost.
             Dumped::Damage(_) => Ok(ControlFlow::Continue(())),
         }
+    }
+
+    /// Passes over records that an earlier segment had too. Equal chains at the last of them prove that both have one history.
+    fn pass_repeated(&mut self, end: Offset, chain: Chain) -> ControlFlow<()> {
+        let is_comparable = end == self.history.end && !self.is_broken;
+        self.is_other_history |= is_comparable && chain != self.history.chain;
+        ControlFlow::Continue(())
     }
 
     /// The offset at which the copy ends at the latest.

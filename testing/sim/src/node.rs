@@ -29,7 +29,7 @@ use tidelog_node::Node;
 use tidelog_node::keys::Encryption;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning,
+    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, GivenUp, NodeConfig, NodeHandle, NodeTuning,
     ParallelApply, Readiness, Reformat, Start, StartError, WhenDiskFull, WriteBuffers,
 };
 use tidelog_state::machine::{Catalogue, Machines};
@@ -372,10 +372,12 @@ impl SimNode {
         let (mut chance, disk) = (Chance::new(settings.seed), copy_of(&self.disk, false));
         let (processes, links) =
             (Processes::new(chance.fork(1), 100), Links::new(chance.fork(2), settings.network));
+        let keeps_all = matches!(self.start, Start::Rejoin { given_up: GivenUp::Nothing });
+        let start = if keeps_all { self.start.clone() } else { Start::Resume };
         let mut copy = Self {
             cluster: self.cluster,
             master_keys: Some(keys),
-            ..Self::new(self.id, disk.clone(), Start::Resume)
+            ..Self::new(self.id, disk.clone(), start)
         };
         let before = disk.changes();
         copy.start(settings, &processes, &links, &Arc::new(Store::new(chance)));

@@ -60,7 +60,7 @@ impl Archiving {
 
     /// Restores the segment with `offset`, unless retention has removed it.
     async fn drill_offset(&self, log: LogId, offset: Offset) -> Result<(), ReplicaError> {
-        let segments = self.restorable(log).unwrap_or_else(|lost| {
+        let segments = self.restorable(log).await?.unwrap_or_else(|lost| {
             self.fail_lost(log, lost);
             Vec::new()
         });
@@ -88,7 +88,7 @@ impl Archiving {
         let choice = u64::try_from(now.as_millis()).unwrap_or(0) ^ self.node.identity().node.get();
         let (mut segments, mut all) = (Vec::new(), 0_u64);
         for Led { log, term, .. } in led.iter().copied() {
-            let of_log = match self.restorable(log) {
+            let of_log = match self.restorable(log).await? {
                 Ok(of_log) => of_log,
                 // The listing of this log has failed.
                 Err(_) if !self.archived.knows(log, term) => continue,
@@ -154,7 +154,7 @@ impl Archiving {
 
     /// Restores the records of a failed drill. If that works now, the catalogue forgets the failure.
     async fn drill_again(&self, log: LogId, failed: &FailedDrill) -> Result<(), ReplicaError> {
-        let (Ok(mut segments), Some(start)) = (self.restorable(log), self.node.log_start(log)) else {
+        let (Ok(mut segments), Some(start)) = (self.restorable(log).await?, self.node.log_start(log)) else {
             return Ok(());
         };
         let (mut reached, end) = (start.max(failed.records.start), failed.records.end);
@@ -188,24 +188,30 @@ impl Archiving {
         }
     }
 
-    /// The archived segments with the records of a log.
+    /// The archived segments with the records of a log, or else the records that neither the nodes nor the archive have.
     ///
     /// # Errors
-    /// The oldest records, if neither the nodes nor the archive have them.
-    fn restorable(&self, log: LogId) -> Result<Vec<ArchivedSegment>, Range<Offset>> {
-        let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
+    /// The store does not answer.
+    async fn restorable(
+        &self,
+        log: LogId,
+    ) -> Result<Result<Vec<ArchivedSegment>, Range<Offset>>, ReplicaError> {
+        let Some(reader) = self.node.reader(log) else { return Ok(Ok(Vec::new())) };
         let end = reader.start();
-        let mut segments = self.archived.above(log, end);
-        // The log start is read last, because it may rise meanwhile.
-        let (Some(older), Some(asked)) = (self.before(&reader), self.node.log_start(log)) else {
-            return Ok(segments);
+        let newer = self.archived.above(log, end);
+        let older = self.before(&reader, self.node.log_start(log).unwrap_or(end)).await?;
+        // The log start may have risen meanwhile.
+        let (Some(mut segments), Some(asked)) = (older, self.node.log_start(log)) else {
+            return Ok(Ok(newer));
         };
-        let start = older.first().map_or(end, |first| first.base);
+        let start = segments.first().map_or(end, |first| first.base);
         if asked < start {
-            return Err(asked..start);
+            return Ok(Err(asked..start));
         }
-        segments.extend(older.into_iter().filter(|segment| segment.end > asked));
-        Ok(segments)
+        segments.retain(|segment| segment.end > asked);
+        // Where segments overlap, clients read the older one.
+        segments.extend(newer);
+        Ok(Ok(segments))
     }
 
     /// Restores a segment into a folder of its own, and compares it with the running log. Returns its size.

@@ -58,7 +58,7 @@ impl Archiving {
             return Ok(());
         }
         self.learn(led).await?;
-        let Some(readable) = self.before(&reader) else { return Ok(()) };
+        let Some(readable) = self.before(&reader, start).await? else { return Ok(()) };
         let catalogue = self.node.catalogue();
         let Some(channel) = catalogue.channel_of(log.generation) else { return Ok(()) };
         let limits = Limits::of(&catalogue, channel);

@@ -44,7 +44,8 @@ impl Uploader {
         mut wanted: Range<Offset>,
         check: Check,
     ) -> Result<bool, ReplicaError> {
-        for segment in state.history(&self.archive, self.archive.all_segments(log).await?, None).await? {
+        let all = self.archive.all_segments(log).await?;
+        for segment in state.history(&self.archive, all, wanted.start, None).await? {
             if !wanted.is_empty() && (segment.base..segment.end).contains(&wanted.start) {
                 match self.verify(segment, check).await {
                     Err(ReplicaError::Archive(loss)) if loss.is_loss() => break,

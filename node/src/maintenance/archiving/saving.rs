@@ -406,7 +406,8 @@ impl Saving {
         }
         let chain = reader.chain_at(local).map_err(Setback::waiting)?;
         let archive = &self.uploader.archive;
-        let history = state.history(archive, archive.all_segments(log).await?, Some((local, chain))).await?;
+        let all = archive.all_segments(log).await?;
+        let history = state.history(archive, all, from, Some((local, chain))).await?;
         let first = history.partition_point(|segment| segment.end <= from);
         let mut segments = history.into_iter().skip(first);
         while from < local.min(end) {
@@ -537,7 +538,7 @@ async fn complete(
             stored.remove(log).unwrap_or_default().for_backup(),
             state.extent(*log).unwrap_or_default().log_start,
         );
-        let present = state.history(archive, stored.segments.clone(), Some(*segment_end)).await?;
+        let present = state.history(archive, stored.segments.clone(), start, Some(*segment_end)).await?;
         let absent = stored.absent(start..*end, present.iter().map(|segment| segment.base..segment.end));
         if let Some(Range { start, end }) = absent.lost.first() {
             let what =

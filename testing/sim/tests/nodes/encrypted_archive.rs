@@ -30,7 +30,7 @@ impl Cluster {
         self.broker(usize::try_from(leader.get()).unwrap())
     }
 
-    async fn back_up_as(&self, name: &str) {
+    pub(crate) async fn back_up_as(&self, name: &str) {
         let (name, seed) = (name.to_owned(), self.processes.now().0);
         let options = backup::Options {
             name,

@@ -7,7 +7,7 @@ use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_messages::protocol::AccessRequest;
 use tidelog_node::keys::KeysError;
-use tidelog_node::runtime::StartError;
+use tidelog_node::runtime::{GivenUp, StartError};
 use tidelog_operations::keys;
 use tidelog_sim::keys::{key_files, master_id, master_keys};
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
@@ -222,5 +222,20 @@ fn a_running_cluster_that_requires_encryption_serves_until_all_members_have_the_
             .await;
         cluster.produce_marked(3).await;
         assert!(cluster.marked().is_empty());
+    });
+}
+
+/// Regression: a node that restarts because it can read its raft log again does not join, so nothing checked its master keys.
+#[test]
+fn a_restart_that_gives_nothing_up_checks_the_master_keys() {
+    Cluster::new(1).with_keys().play(async |cluster| {
+        cluster.begin_encrypted().await;
+        cluster.produce_marked(3).await;
+        cluster.kill(2);
+        cluster.nodes[2].start = Start::Rejoin { given_up: GivenUp::Nothing };
+
+        let error = cluster.refused_start(2, master_keys([1]));
+
+        assert!(matches!(error, StartError::MasterKey(KeyError::MasterKeyMissing { .. })), "{error}");
     });
 }

@@ -26,6 +26,7 @@ mod links;
 mod lost_replicas;
 mod merges;
 mod missed_splits;
+mod overlapping_segments;
 mod placement;
 mod producers;
 mod queues;

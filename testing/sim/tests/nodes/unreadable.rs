@@ -298,6 +298,8 @@ fn checkpoints_that_all_disks_have_refused_are_used_when_the_error_passes() {
             cluster.start(node).await;
         }
         cluster.pause(SOME_CHECKS).await;
+        let reason = cluster.node(0).status(group).unwrap().halted.clone().unwrap().to_string();
+        assert!(reason.contains("os error 5"), "{reason}");
 
         for node in 0..NODES {
             disk(cluster, node).clear_faults();
