@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 use tidelog_engine::offline::repair::{Action, Plan, plan, repair};
 use tidelog_engine::offline::{self, Dumped, Finding, NotJudged, Why};
-use tidelog_engine::replica::{Checkpoint, Members};
+use tidelog_engine::replica::{Checkpoint, LogConfig, Members};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_testkit::sized;
 use tidelog_wire::ids::{LogId, NodeId, Offset, Partition, ReplicaId, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use crate::offline::harm::{Harm, harm, inflict};
 use crate::offline::repair::{bases, copy_tree, frames, other, replace, stopped};
 use crate::world::{
     CONFIG, LOG, append, append_durably, batch, checkpoint, data, empty_embedded, empty_replica, engine,
-    make_checkpoint, read_file, replica_with, segment_path,
+    formatted, make_checkpoint, read_file, replica_with, segment_path,
 };
 
 pub(crate) fn embedded() -> SimDisk {
@@ -338,8 +339,7 @@ fn what_a_newer_release_wrote_is_not_touched() {
     assert!(left.iter().any(|one| one.why.is_newer()), "{left:#?}");
 }
 
-/// Regression: one unreadable sector made the whole segment damaged, and it could not be repaired. Later the repair
-/// wrote only a part of the bad block, which real file systems refuse.
+/// Regression: one unreadable sector made the whole segment damaged, and it could not be repaired.
 #[test]
 fn a_refused_sector_costs_what_it_holds_and_can_be_filled() {
     let disk = stopped();
@@ -354,6 +354,31 @@ fn a_refused_sector_costs_what_it_holds_and_can_be_filled() {
     let done = mend(&disk, data(), Some(other()));
     assert!(done.left.is_empty(), "{done:#?}");
     assert!(read_file(&disk, &path) == healthy, "{done:#?}");
+}
+
+/// Regression: header, frames and footer were repaired one after the other. So each step wrote only a part of a bad block,
+/// which real file systems refuse.
+#[test]
+fn a_bad_block_at_each_place_of_a_segment_is_repaired_from_a_copy() {
+    let intact = formatted(1);
+    let engine = engine(&intact);
+    let (mut writer, _) =
+        engine.open_log(LOG, LogConfig { segment_bytes: 14 << 10, ..CONFIG }, None).unwrap();
+    append(&mut writer, 1..=200);
+    make_checkpoint(&engine, 200, &writer);
+    drop((writer, engine));
+    copy_tree(&intact);
+    let path = segment_path(0);
+    let healthy = read_file(&intact, &path);
+
+    for at in (0..wide(healthy.len())).step_by(4096) {
+        let disk = intact.fork();
+        disk.spoil(&path, at..at + 1).unwrap();
+
+        let done = mend(&disk, data(), Some(other()));
+
+        assert!(read_file(&disk, &path) == healthy, "byte {at}: {done:#?}");
+    }
 }
 
 /// Regression: a single segment with a damaged header was dumped as empty.

@@ -40,6 +40,8 @@ fn a_verification_counts_the_dropped_records() {
 
             assert!(verify(2).dropped_offsets > 0, "{old:?}");
             assert_eq!((verify(2).bad, verify(1).dropped_offsets), (Vec::new(), 0), "{old:?}");
+            let answer = cluster.broker(2).records().verify(log, Offset::ZERO).await.unwrap();
+            assert!(answer.dropped_offsets > 0, "{old:?}");
         });
     }
 }
