@@ -1,4 +1,4 @@
-# All longer checks, one job for each, with new seeds in each run. The list is in xtask/src/checks.rs.
+# All longer checks, one job for each, with new seeds in each run. The list is in testing/xtask/src/checks.rs.
 name: nightly
 
 on:

@@ -25,18 +25,21 @@ fn the_example_of_the_readme_runs() {
 
 #[test]
 fn the_readme_and_the_documentation_show_the_example() {
-    let readme = include_str!("../../engine/README.md");
+    let readme = include_str!("../../engine/log/README.md");
     assert!(
         readme.contains(&format!("```rust,no_run\n{ORDERS}```\n")),
-        "the first example of engine/README.md"
+        "the first example of engine/log/README.md"
     );
-    let documentation = include_str!("../../engine/src/lib.rs");
+    let documentation = include_str!("../../engine/log/src/lib.rs");
     let text: String = documentation
         .lines()
         .filter_map(|line| line.strip_prefix("//!"))
         .map(|line| format!("{}\n", line.strip_prefix(' ').unwrap_or(line)))
         .collect();
-    assert!(text.contains(&format!("```no_run\n{ORDERS}```\n")), "the first example of engine/src/lib.rs");
+    assert!(
+        text.contains(&format!("```no_run\n{ORDERS}```\n")),
+        "the first example of engine/log/src/lib.rs"
+    );
 }
 
 /// The first example is short, imports at most three types, and needs one dependency.

@@ -1,5 +1,5 @@
 //! Passes a fetch and its response through the copier of a mirror. The input has both frames with their lengths, as the
-//! files in `mirror/testdata` do.
+//! files in `broker/mirror/testdata` do.
 //!
 //! A damaged batch in an entry would stop apply on all replicas. So the copier must take only whole and intact batches
 //! with rising offsets, and must not trim beyond them.

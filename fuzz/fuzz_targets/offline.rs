@@ -16,7 +16,7 @@ use libfuzzer_sys::fuzz_target;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::offline::repair::{Action, RepairError, Step as RepairStep, plan, repair};
 use tidelog_engine::offline::{
-    Context, Detail, Dumped, Label, OfflineError, DurableMark, SegmentMap, Target, compare, dump, find, map,
+    Context, Detail, Dumped, DurableMark, Label, OfflineError, SegmentMap, Target, compare, dump, find, map,
     outline, verify, verify_log,
 };
 use tidelog_engine::storage::sim_disk::SimDisk;

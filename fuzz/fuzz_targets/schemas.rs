@@ -1,4 +1,4 @@
-//! Decodes arbitrary bytes with the schemas of `schemas/testdata`, and with an arbitrary schema.
+//! Decodes arbitrary bytes with the schemas of `broker/schemas/testdata`, and with an arbitrary schema.
 //!
 //! The input is a record. It may begin with the text of a schema, up to the record's byte 0. The result must be
 //! valid JSON on one line, or a short error.
@@ -14,8 +14,8 @@ use serde_json::json;
 use tidelog_schemas::{Answer, Cache, Lookups, Registry};
 
 const SCHEMAS: [&str; 5] = [
-    include_str!("../../schemas/testdata/payment.avsc"),
-    include_str!("../../schemas/testdata/change.avsc"),
+    include_str!("../../broker/schemas/testdata/payment.avsc"),
+    include_str!("../../broker/schemas/testdata/change.avsc"),
     r#"{"type": "record", "name": "T", "fields": [{"name": "t", "type": {"type": "array", "items": ["null", "T"]}}]}"#,
     "import 'google/protobuf/any.proto'; import 'google/protobuf/struct.proto';
      message A {

@@ -123,12 +123,17 @@ impl Model {
 /// The stamp of the entry with this index.
 pub fn stamp(index: u64) -> AppendStamp {
     let append_time = TimestampMs(index as i64);
-    AppendStamp { raft_index: RaftIndex(index), append_time, leader_epoch: LeaderEpoch(2), chain: None, }
+    AppendStamp { raft_index: RaftIndex(index), append_time, leader_epoch: LeaderEpoch(2), chain: None }
 }
 
 /// The stamp of embedded appends.
 pub fn stamp_embedded() -> AppendStamp {
-    AppendStamp { raft_index: RaftIndex::ZERO, append_time: TimestampMs(0), leader_epoch: LeaderEpoch::ZERO, chain: None, }
+    AppendStamp {
+        raft_index: RaftIndex::ZERO,
+        append_time: TimestampMs(0),
+        leader_epoch: LeaderEpoch::ZERO,
+        chain: None,
+    }
 }
 
 /// Creates a directory and ends with `ending`.

@@ -1,4 +1,4 @@
-# Tests of the alert rules: `promtool test rules monitoring/alerts-test.yml`.
+# Tests of the alert rules: `promtool test rules packaging/monitoring/alerts-test.yml`.
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:

@@ -441,9 +441,17 @@ mod tests {
     #[test]
     fn batches_of_a_kafka_log_are_read() {
         let files: [(u64, &[u8]); 3] = [
-            (0, include_bytes!("../../wire/testdata/kafka-batches/kafka-format-compacted.bin")),
-            (10, include_bytes!("../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin")),
-            (11, include_bytes!("../../wire/testdata/kafka-batches/kafka-format-commit-marker.bin")),
+            (0, include_bytes!("../../../engine/records/testdata/kafka-batches/kafka-format-compacted.bin")),
+            (
+                10,
+                include_bytes!("../../../engine/records/testdata/kafka-batches/java-4.3.0-transactional.bin"),
+            ),
+            (
+                11,
+                include_bytes!(
+                    "../../../engine/records/testdata/kafka-batches/kafka-format-commit-marker.bin"
+                ),
+            ),
         ];
         let at = |(base, bytes): (u64, &[u8])| [&base.to_be_bytes()[..], &bytes[8..]].concat();
         assert_eq!(read(&files.map(at), 0).unwrap(), (vec![2, 3, 7, 10], 12));

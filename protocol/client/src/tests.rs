@@ -341,8 +341,10 @@ async fn a_poll_returns_a_limited_amount_of_decompressed_data() {
 #[tokio::test]
 async fn a_poll_continues_after_batches_without_records() {
     let cluster = FakeCluster::start().await;
-    let commit: &[u8] = include_bytes!("../../wire/testdata/kafka-batches/kafka-format-commit-marker.bin");
-    let record: &[u8] = include_bytes!("../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
+    let commit: &[u8] =
+        include_bytes!("../../../engine/records/testdata/kafka-batches/kafka-format-commit-marker.bin");
+    let record: &[u8] =
+        include_bytes!("../../../engine/records/testdata/kafka-batches/java-4.3.0-transactional.bin");
     cluster.with(|state| {
         let log = (0_u64..).zip([commit, commit, record, commit]);
         state.batches =

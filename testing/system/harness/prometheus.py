@@ -1,4 +1,4 @@
-"""A real Prometheus with the configuration and the rules of `monitoring/`."""
+"""A real Prometheus with the configuration and the rules of `packaging/monitoring/`."""
 
 import json
 import re
@@ -8,7 +8,7 @@ import urllib.parse
 from system.harness.network import free_ports, get
 from system.harness.processes import ROOT, until
 
-MONITORING = ROOT / "monitoring"
+MONITORING = ROOT / "packaging/monitoring"
 
 
 class Prometheus:

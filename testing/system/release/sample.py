@@ -393,7 +393,8 @@ def main():
         write_expected(arguments.programs, *write_sample(arguments.programs, scratch, files[0]), files[1])
         folder.mkdir(parents=True, exist_ok=True)
         files = [pathlib.Path(shutil.copy(file, folder)) for file in files]
-    golden = sorted(path for path in ROOT.glob("*/testdata/format-*/**/*") if path.is_file())
+    golden = sorted(path for path in ROOT.glob("*/*/testdata/format-*/**/*") if path.is_file())
+    assert golden, "no crate has golden files"
     sums = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.relative_to(ROOT)}\n" for path in files + golden]
     (folder / "SHA256SUMS").write_text("".join(sums))
     print(f"{folder.relative_to(ROOT)}: a sample of {files[0].stat().st_size} bytes, and {len(golden)} golden files")

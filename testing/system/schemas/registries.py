@@ -11,7 +11,7 @@ from system.harness.install import ROOT
 from system.harness.network import get
 from system.harness.processes import background, until
 
-TESTDATA = ROOT / "schemas/testdata"
+TESTDATA = ROOT / "broker/schemas/testdata"
 
 
 def text(name):

@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn the_jobs_of_the_workflow_together_run_the_gate() {
-        let workflow = include_str!("../../.github/workflows/gate.yml");
+        let workflow = include_str!("../../../.github/workflows/gate.yml");
         let (_, stages) = workflow.split_once("stage: [").unwrap();
         let (stages, _) = stages.split_once(']').unwrap();
         assert_eq!(stages.split(", ").flat_map(names).collect::<Vec<_>>(), names(""));

@@ -119,8 +119,8 @@ impl Workspace {
     /// program, `TARGET/debug/xtask`.
     #[expect(clippy::disallowed_methods, reason = "cargo passes the folder of this crate in a variable")]
     pub(crate) fn find() -> Result<Self> {
-        let root = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
-        let root = root.as_deref().and_then(Path::parent).ok_or(Failure::NotByCargo)?;
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from).ok_or(Failure::NotByCargo)?;
+        let root = package.ancestors().nth(2).ok_or(Failure::NotByCargo)?;
         let program = std::env::current_exe().map_err(|_| Failure::NotByCargo)?;
         let target = program.ancestors().nth(2).ok_or(Failure::NotByCargo)?;
         Ok(Self { root: root.to_owned(), target: target.to_owned() })
@@ -128,7 +128,9 @@ impl Workspace {
 
     /// The program that runs a task of this workspace. Spaces separate its name and its arguments.
     pub(crate) fn task(&self, line: &str) -> Program {
-        Program::xtask().arguments(line.split(' ')).variable("CARGO_MANIFEST_DIR", self.root.join("xtask"))
+        Program::xtask()
+            .arguments(line.split(' '))
+            .variable("CARGO_MANIFEST_DIR", self.root.join("testing/xtask"))
     }
 
     /// Runs `program` in the root of the workspace and passes its output through.

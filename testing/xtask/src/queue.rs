@@ -87,11 +87,18 @@ fn field<'a>(object: &'a JsonValue, path: &[&str]) -> Option<&'a JsonValue> {
     })
 }
 
+/// The name of a package without `tidelog-`. Its id ends in `FOLDER#NAME@VERSION`, or in `NAME#VERSION` if the folder has that name.
+fn short_name(package_id: &str) -> Option<&str> {
+    let (folder, rest) = package_id.rsplit_once('#')?;
+    let name = rest.split_once('@').map(|(name, _)| name).or_else(|| folder.rsplit('/').next())?;
+    Some(name.strip_prefix("tidelog-").unwrap_or(name))
+}
+
 impl TestProgram {
     fn from_message(message: &JsonValue) -> Option<Self> {
         let text = |path| field(message, path)?.get::<String>();
         let folder = Path::new(text(&["manifest_path"])?).parent()?;
-        let package = folder.file_name()?.to_str()?;
+        let package = short_name(text(&["package_id"])?)?;
         let target = text(&["target", "name"])?;
         let kinds: &Vec<JsonValue> = field(message, &["target", "kind"])?.get()?;
         let (name, kind) = match kinds.first()?.get::<String>()?.as_str() {
@@ -216,7 +223,7 @@ mod tests {
     fn only_test_programs_are_taken_from_the_messages_of_cargo() {
         let artifact = |kind: &str, name: &str, is_test: bool| {
             format!(
-                r#"{{"manifest_path":"/src/a \"b\"/node/Cargo.toml","target":{{"kind":["{kind}"],"name":"{name}"}},"profile":{{"test":{is_test}}},"executable":"/out/{name}"}}"#
+                r#"{{"package_id":"path+file:///src/a/node#tidelog-node@0.3.0","manifest_path":"/src/a \"b\"/node/Cargo.toml","target":{{"kind":["{kind}"],"name":"{name}"}},"profile":{{"test":{is_test}}},"executable":"/out/{name}"}}"#
             )
         };
         let messages = [
@@ -229,6 +236,7 @@ mod tests {
         let names: Vec<&str> = programs.iter().map(|program| program.name.as_str()).collect();
         assert_eq!(names, ["node/cluster", "node"]);
         assert_eq!(programs[0].folder, Path::new("/src/a \"b\"/node"));
+        assert_eq!(short_name("path+file:///src/testing/xtask#0.3.0"), Some("xtask"));
     }
 
     /// Otherwise a new version of cargo could make the queue skip a whole program.

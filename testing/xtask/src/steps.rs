@@ -115,10 +115,10 @@ pub(crate) fn features(workspace: &Workspace) -> Result<()> {
         .map(|line| format!("a server would have a feature for tests: {line}"))
         .chain(lacking.map(|(package, feature)| format!("{package} would lack the feature {feature}")))
         .chain(compiled_twice.map(|line| {
-            format!("the tests need other features than the demo; add them in xtask/features: {line}")
+            format!("the tests need other features than the demo; add them in testing/xtask/features: {line}")
         }))
         .chain(linked_only_by_tests(workspace, &demo)?.iter().map(|line| {
-            format!("the tests link a build dependency of the demo; add it in xtask/features: {line}")
+            format!("the tests link a build dependency of the demo; add it in testing/xtask/features: {line}")
         }))
         .collect();
     for finding in &findings {

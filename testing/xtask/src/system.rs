@@ -16,7 +16,7 @@ use crate::programs::{Failure, Program, Result, Workspace};
 use crate::steps;
 
 const PROJECT: &str = "testing/system/pyproject.toml";
-const PROJECT_TEXT: &str = include_str!("../../testing/system/pyproject.toml");
+const PROJECT_TEXT: &str = include_str!("../../system/pyproject.toml");
 /// The folders that ruff checks.
 const SOURCES: [&str; 2] = ["testing/system", "packaging"];
 

@@ -8,7 +8,7 @@
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
 //! | `broker` | a module of the broker uses only those below it, and at most 5 files have `impl Broker` |
-//! | `locks` | the engine takes its locks and atomics from `engine/src/locks.rs` |
+//! | `locks` | the engine takes its locks and atomics from `engine/log/src/locks.rs` |
 //! | `codes` | one variant uses each error code, and the code has a page |
 //! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |

@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn workflows_only_call_xtask_with_the_oldest_rust_that_the_crates_allow() {
-        let tree = Tree::read(Path::new("..")).unwrap();
+        let tree = Tree::read(Path::new("../..")).unwrap();
         let workflows = tree.texts("yml").filter(|(path, _)| path.starts_with(".github/workflows/"));
         let lines =
             workflows.flat_map(|(_, text)| text.lines()).map(|line| line.trim_start_matches([' ', '-']));

@@ -331,7 +331,7 @@ fn a_dump_as_json_reports_damage_as_json() {
 }
 
 fn golden_segment() -> Vec<u8> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../engine/testdata/format-1/sealed-segment.bin");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../engine/log/testdata/format-1/sealed-segment.bin");
     std::fs::read(path).unwrap()
 }
 

@@ -12,12 +12,15 @@ use tidelog_wire::ids::{Chain, ClusterId, Generation, LogId, Offset, Partition, 
 
 use crate::cluster::{Cluster, number, output, tidelog};
 
-const COMPACTED: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-compacted.bin");
+const COMPACTED: &[u8] =
+    include_bytes!("../../../engine/records/testdata/kafka-batches/kafka-format-compacted.bin");
 const IN_TRANSACTION: &[u8] =
-    include_bytes!("../../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
-const COMMIT: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-commit-marker.bin");
-const ABORT: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
-const PLAIN: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kcat-1.7.1-nulls.bin");
+    include_bytes!("../../../engine/records/testdata/kafka-batches/java-4.3.0-transactional.bin");
+const COMMIT: &[u8] =
+    include_bytes!("../../../engine/records/testdata/kafka-batches/kafka-format-commit-marker.bin");
+const ABORT: &[u8] =
+    include_bytes!("../../../engine/records/testdata/kafka-batches/kafka-format-abort-marker.bin");
+const PLAIN: &[u8] = include_bytes!("../../../engine/records/testdata/kafka-batches/kcat-1.7.1-nulls.bin");
 
 /// The batch as written by another producer.
 fn by_producer(bytes: &[u8], producer: i64) -> Vec<u8> {

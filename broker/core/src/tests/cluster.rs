@@ -1,6 +1,6 @@
 //! The broker in a cluster of three real nodes: requests that reach the wrong node.
 
-#[path = "../../../node/tests/cluster/nodes.rs"]
+#[path = "../../../../consensus/node/tests/cluster/nodes.rs"]
 #[expect(dead_code, reason = "the clusters of the node's tests; not all of what they do is done here")]
 mod nodes;
 

@@ -155,8 +155,10 @@ async fn only_an_administrator_copies_batches_of_transactions() {
     let (producer, end) = (ProducerEpoch { id: ProducerId(7), epoch: 0 }, TransactionEnd::Aborted);
     let abort = ControlRecord { producer, end, first: Offset(0), stable: Offset(1) };
     let abort = abort.to_batch(TimestampMs(1)).into_bytes();
-    let records = include_bytes!("../../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
-    let foreign = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
+    let records =
+        include_bytes!("../../../../engine/records/testdata/kafka-batches/java-4.3.0-transactional.bin");
+    let foreign =
+        include_bytes!("../../../../engine/records/testdata/kafka-batches/kafka-format-abort-marker.bin");
     let (base, chain) = (Offset(0), own.records().chain_at(log, Offset(0)).await.unwrap());
     for after in [None, Some(Chain(1))] {
         for batch in [abort.clone(), records.as_slice().into()] {

@@ -182,7 +182,7 @@ async fn without_a_leader_the_consumer_groups_are_unknown_and_before_the_start_t
 
 #[test]
 fn each_kind_of_finding_has_an_alert_rule() {
-    let rules = include_str!("../../../monitoring/alerts.yml");
+    let rules = include_str!("../../../../packaging/monitoring/alerts.yml");
     for kind in FindingKind::ALL.iter().map(|kind| kind.name()) {
         // A rule that reads a metric of its own sets the label itself.
         let forms = [format!("(tidelog_health_findings{{kind=\"{kind}\"}}) > 0"), format!(" kind: {kind}\n")];
@@ -209,7 +209,7 @@ fn attach_expiring_certificates(broker: &Broker) {
 
 #[tokio::test]
 async fn the_operators_page_lists_all_metrics_with_the_texts_of_the_code() {
-    let page = include_str!("../../../docs/operations/metrics.md");
+    let page = include_str!("../../../../docs/operations/metrics.md");
     let (_node, broker) = TestNode::start_with_broker().await;
     attach_expiring_certificates(&broker);
     broker.counts().observe_request("native", "Produce", PROMPT);

@@ -131,10 +131,12 @@ mod tests {
 
     use super::*;
 
-    const RECORD: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
+    const RECORD: &[u8] =
+        include_bytes!("../../../../engine/records/testdata/kafka-batches/java-4.3.0-transactional.bin");
     const COMMIT: &[u8] =
-        include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-commit-marker.bin");
-    const ABORT: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
+        include_bytes!("../../../../engine/records/testdata/kafka-batches/kafka-format-commit-marker.bin");
+    const ABORT: &[u8] =
+        include_bytes!("../../../../engine/records/testdata/kafka-batches/kafka-format-abort-marker.bin");
 
     /// The batch at another offset and of another producer.
     fn batch(bytes: &[u8], base: i64, producer: i64) -> StoredBatch {

@@ -215,7 +215,7 @@ fn strike(node: &Node, fails: Option<(usize, Fault)>) -> (BTreeSet<&'static str>
 
 /// The table of the document, between its markers.
 fn documented() -> &'static str {
-    let all = include_str!("../../../docs/testing/faults.md");
+    let all = include_str!("../../../../docs/testing/faults.md");
     let from = all.split_once("<!-- table: archive -->").map_or("", |(_, from)| from);
     from.split_once("<!-- end of table -->").map_or("", |(table, _)| table).trim()
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::{Report, is_test, without_inline_tests};
 use crate::tree::Tree;
 
-const SOURCE: &str = "broker/src/";
+const SOURCE: &str = "broker/core/src/";
 /// The modules below `lib.rs`, from the lowest to the highest.
 const ORDER: [&str; 19] = [
     "mutex",

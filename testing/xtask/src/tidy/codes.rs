@@ -12,27 +12,27 @@ use crate::tree::Tree;
 const PAGES: &str = "docs/errors/";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
-/// The first two digits of each crate's codes.
+/// The folder of each crate, and the first two digits of its codes.
 const RANGES: [(&str, &[&str]); 16] = [
-    ("engine", &["E01", "E02", "E19", "E26"]),
+    ("engine/log/", &["E01", "E02", "E19", "E26"]),
     // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
-    ("consensus", &["E11", "E12", "E13", "E21"]),
-    ("state", &["E12", "E18", "E19", "E24"]),
-    ("node", &["E11", "E12", "E13", "E19"]),
-    ("tls", &["E14"]),
-    ("wire", &["E15"]),
+    ("consensus/raft/", &["E11", "E12", "E13", "E21"]),
+    ("consensus/state/", &["E12", "E18", "E19", "E24"]),
+    ("consensus/node/", &["E11", "E12", "E13", "E19"]),
+    ("protocol/tls/", &["E14"]),
+    ("engine/records/", &["E15"]),
     // E3118: the client and the operations both report an answer of the wrong kind.
-    ("messages", &["E15", "E3118"]),
-    ("archive", &["E16"]),
-    ("schemas", &["E17"]),
-    ("oidc", &["E27"]),
-    ("broker", &["E21", "E22", "E24", "E25", "E26", "E27"]),
-    ("mirror", &["E25"]),
-    ("frontends", &["E21", "E22", "E26", "E27"]),
-    ("client", &["E31"]),
+    ("protocol/messages/", &["E15", "E3118"]),
+    ("engine/archive/", &["E16"]),
+    ("broker/schemas/", &["E17"]),
+    ("broker/oidc/", &["E27"]),
+    ("broker/core/", &["E21", "E22", "E24", "E25", "E26", "E27"]),
+    ("broker/mirror/", &["E25"]),
+    ("frontends/", &["E21", "E22", "E26", "E27"]),
+    ("protocol/client/", &["E31"]),
     // The command line had these errors first, and no code ever changes.
-    ("operations", &["E25", "E26", "E32", "E33", "E34", "E35"]),
-    ("tools", &["E32", "E33", "E34", "E35", "E27"]),
+    ("broker/operations/", &["E25", "E26", "E32", "E33", "E34", "E35"]),
+    ("tools/", &["E32", "E33", "E34", "E35", "E27"]),
 ];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
@@ -68,12 +68,12 @@ fn definitions(tree: &Tree, report: &mut Report) -> BTreeMap<String, (String, us
 }
 
 fn is_shipped(path: &str) -> bool {
-    RANGES.iter().any(|(folder, _)| path.split('/').next() == Some(folder))
+    RANGES.iter().any(|(folder, _)| path.starts_with(folder))
 }
 
 fn in_range(path: &str, code: &str) -> bool {
     RANGES.iter().any(|(folder, starts)| {
-        path.split('/').next() == Some(folder) && starts.iter().any(|start| code.starts_with(start))
+        path.starts_with(folder) && starts.iter().any(|start| code.starts_with(start))
     })
 }
 

@@ -31,12 +31,13 @@ const GOLDEN: &str = "/testdata/format-";
 /// The page of the data directory.
 const DIRECTORY: &str = "docs/formats/directory.md";
 /// The source that may create entries in a data directory.
-const CREATORS: [&str; 4] = ["engine/src/", "consensus/src/", "state/src/", "node/src/"];
+const CREATORS: [&str; 4] =
+    ["engine/log/src/", "consensus/raft/src/", "consensus/state/src/", "consensus/node/src/"];
 /// Expressions in the source that name an entry at the top of a data directory.
 const TOP_LEVEL_ENTRIES: [&str; 3] = ["data_dir.join(\"", "data.join(\"", "root.join(\""];
 
 /// The decision table of recovery.
-const RECOVERY: &str = "engine/src/classifier/table.rs";
+const RECOVERY: &str = "engine/log/src/classifier/table.rs";
 
 /// A row of a layout table.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,8 +10,10 @@ use crate::tree::Tree;
 
 const PAGE: &str = "docs/design/invariants.md";
 /// The enums whose variants are the invariants.
-const ENUMS: [(&str, &str); 2] =
-    [("engine/src/invariants.rs", "LogInvariant"), ("consensus/src/invariants.rs", "GroupInvariant")];
+const ENUMS: [(&str, &str); 2] = [
+    ("engine/log/src/invariants.rs", "LogInvariant"),
+    ("consensus/raft/src/invariants.rs", "GroupInvariant"),
+];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
     let rows: BTreeMap<&str, (usize, &str)> =

@@ -4,87 +4,78 @@
 use super::{Report, numbered};
 use crate::tree::Tree;
 
-/// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("wire", &[]),
-    ("messages", &["wire"]),
-    ("tls", &["messages", "wire"]),
-    ("engine", &["wire"]),
-    ("archive", &["engine", "wire"]),
-    ("schemas", &[]),
-    ("oidc", &[]),
-    ("consensus", &["engine", "tls", "wire"]),
-    ("state", &["archive", "consensus", "engine", "messages", "tls", "wire"]),
-    ("node", &["archive", "consensus", "engine", "messages", "state", "tls", "wire"]),
-    ("broker", &["archive", "consensus", "engine", "messages", "node", "state", "testkit", "tls", "wire"]),
-    ("mirror", &["broker", "engine", "messages", "node", "state", "wire"]),
-    ("operations", &["archive", "engine", "messages", "node", "state", "wire"]),
-    (
-        "frontends",
-        &[
-            "archive",
-            "broker",
-            "consensus",
-            "engine",
-            "kafka-client",
-            "messages",
-            "mirror",
-            "node",
-            "oidc",
-            "operations",
-            "schemas",
-            "state",
-            "tls",
-            "wire",
-        ],
-    ),
-    ("kafka-client", &["messages", "tls", "wire"]),
-    ("client", &["messages", "tls", "wire"]),
-    (
-        "tools",
-        &[
-            "archive",
-            "client",
-            "engine",
-            "kafka-client",
-            "messages",
-            "node",
-            "operations",
-            "state",
-            "tls",
-            "wire",
-        ],
-    ),
-    (
-        "testing/sim",
-        &[
-            "archive",
-            "broker",
-            "consensus",
-            "engine",
-            "messages",
-            "node",
-            "operations",
-            "pairs",
-            "state",
-            "tls",
-            "wire",
-        ],
-    ),
-    (
-        "testing/sim-mirror",
-        &["broker", "engine", "messages", "mirror", "node", "operations", "sim", "state", "wire"],
-    ),
-    ("testing/crash", &["archive", "consensus", "engine", "state", "wire"]),
-    ("testing/testkit", &[]),
-    ("testing/harness", &["kafka-client", "messages", "testkit", "tls", "tools", "wire"]),
-    (
-        "testing/chaos",
-        &["client", "engine", "harness", "kafka-client", "messages", "pairs", "tls", "tools", "wire"],
-    ),
-    ("testing/pairs", &[]),
-    ("benches", &["client", "engine", "frontends", "messages", "tls", "tools", "wire"]),
-    ("xtask", &[]),
+/// One of our crates.
+struct Crate {
+    /// Without `tidelog-`.
+    name: &'static str,
+    folder: &'static str,
+    /// The names of our crates that it may depend on, between spaces.
+    uses: &'static str,
+}
+
+const CRATES: &[Crate] = &[
+    Crate { name: "wire", folder: "engine/records", uses: "" },
+    Crate { name: "engine", folder: "engine/log", uses: "wire" },
+    Crate { name: "archive", folder: "engine/archive", uses: "engine wire" },
+    Crate { name: "messages", folder: "protocol/messages", uses: "wire" },
+    Crate { name: "tls", folder: "protocol/tls", uses: "messages wire" },
+    Crate { name: "kafka-client", folder: "protocol/kafka-client", uses: "messages tls wire" },
+    Crate { name: "client", folder: "protocol/client", uses: "messages tls wire" },
+    Crate { name: "consensus", folder: "consensus/raft", uses: "engine tls wire" },
+    Crate { name: "state", folder: "consensus/state", uses: "archive consensus engine messages tls wire" },
+    Crate {
+        name: "node",
+        folder: "consensus/node",
+        uses: "archive consensus engine messages state tls wire",
+    },
+    Crate { name: "schemas", folder: "broker/schemas", uses: "" },
+    Crate { name: "oidc", folder: "broker/oidc", uses: "" },
+    Crate {
+        name: "broker",
+        folder: "broker/core",
+        uses: "archive consensus engine messages node state testkit tls wire",
+    },
+    Crate { name: "mirror", folder: "broker/mirror", uses: "broker engine messages node state wire" },
+    Crate {
+        name: "operations",
+        folder: "broker/operations",
+        uses: "archive engine messages node state wire",
+    },
+    Crate {
+        name: "frontends",
+        folder: "frontends",
+        uses: "archive broker consensus engine kafka-client messages mirror node oidc operations schemas state tls wire",
+    },
+    Crate {
+        name: "tools",
+        folder: "tools",
+        uses: "archive client engine kafka-client messages node operations state tls wire",
+    },
+    Crate {
+        name: "sim",
+        folder: "testing/sim",
+        uses: "archive broker consensus engine messages node operations pairs state tls wire",
+    },
+    Crate {
+        name: "sim-mirror",
+        folder: "testing/sim-mirror",
+        uses: "broker engine messages mirror node operations sim state wire",
+    },
+    Crate { name: "crash", folder: "testing/crash", uses: "archive consensus engine state wire" },
+    Crate { name: "testkit", folder: "testing/testkit", uses: "" },
+    Crate {
+        name: "harness",
+        folder: "testing/harness",
+        uses: "kafka-client messages testkit tls tools wire",
+    },
+    Crate {
+        name: "chaos",
+        folder: "testing/chaos",
+        uses: "client engine harness kafka-client messages pairs tls tools wire",
+    },
+    Crate { name: "pairs", folder: "testing/pairs", uses: "" },
+    Crate { name: "xtask", folder: "testing/xtask", uses: "" },
+    Crate { name: "benches", folder: "benches", uses: "client engine frontends messages tls tools wire" },
 ];
 
 /// The modules that translate a protocol. Only the server beside them starts a node.
@@ -94,7 +85,7 @@ const LISTENERS: [&str; 3] = ["frontends/src/admin", "frontends/src/kafka", "fro
 const BEHIND_BROKER: [&str; 3] = ["tidelog_consensus", "tidelog_node", "tidelog_state"];
 
 /// The crates whose results must not depend on the machine: replicas must agree, and the simulator must repeat a run.
-const DETERMINISTIC: [&str; 2] = ["state", "operations"];
+const DETERMINISTIC: [&str; 2] = ["consensus/state", "broker/operations"];
 /// Libraries with tasks, sockets or clocks.
 const NOT_DETERMINISTIC: [&str; 3] = ["tokio", "quinn", "jiff"];
 
@@ -125,7 +116,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
 }
 
 fn check_manifests(tree: &Tree, report: &mut Report) {
-    for &(folder, allowed) in LAYERS {
+    for Crate { name, folder, uses } in CRATES {
         let manifest = format!("{folder}/Cargo.toml");
         let Some(text) = tree.text(&manifest) else { continue };
         let mut in_dev_dependencies = false;
@@ -133,22 +124,55 @@ fn check_manifests(tree: &Tree, report: &mut Report) {
             if content.starts_with('[') {
                 in_dev_dependencies = content.contains("dev-dependencies");
             }
-            let Some(dependency_folder) = dependency(content) else { continue };
-            if dependency_folder != folder && !allowed.contains(&dependency_folder) && !in_dev_dependencies {
-                report.add(
-                    &manifest,
-                    line,
-                    format!("{folder} must not depend on {dependency_folder}; see ARCHITECTURE.md"),
-                );
+            let Some(used) = dependency(content) else { continue };
+            let is_allowed = uses.split(' ').any(|allowed| allowed == used);
+            if !is_allowed && !in_dev_dependencies {
+                report.add(&manifest, line, format!("{name} must not depend on {used}; see ARCHITECTURE.md"));
             }
         }
     }
 }
 
-/// The folder of our crate that a manifest line names as a dependency.
+/// The name of our crate that a manifest line names as a dependency.
 fn dependency(line: &str) -> Option<&str> {
     let name = line.strip_prefix("tidelog-")?;
     let end = name.find(|letter: char| !letter.is_alphanumeric() && letter != '-')?;
     let (name, rest) = name.split_at(end);
     (rest.starts_with(['.', ' ', '='])).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    /// The top folders, from the lowest layer up.
+    const LAYERS: [&str; 8] =
+        ["engine", "protocol", "consensus", "broker", "frontends", "tools", "testing", "benches"];
+
+    fn layer(name: &str) -> usize {
+        let folder = CRATES.iter().find(|known| known.name == name).expect(name).folder;
+        LAYERS.iter().position(|layer| Path::new(folder).starts_with(layer)).expect(folder)
+    }
+
+    /// The exception: the test node of the broker is behind a feature, and waits as all tests do.
+    #[test]
+    fn a_folder_uses_only_itself_and_those_below_it() {
+        for Crate { name, uses, .. } in CRATES {
+            for used in uses.split_whitespace().filter(|used| *used != "testkit") {
+                assert!(layer(used) <= layer(name), "{name} uses {used}");
+            }
+        }
+    }
+
+    /// The rule passes over a missing manifest, so it would no longer check a crate that has moved.
+    #[test]
+    fn each_crate_is_in_its_folder() {
+        let tree = Tree::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")).unwrap();
+        for Crate { name, folder, .. } in CRATES {
+            let manifest = tree.text(&format!("{folder}/Cargo.toml")).expect(folder);
+            assert!(manifest.contains(&format!("{name}\"")), "{folder} does not have {name}");
+        }
+    }
 }

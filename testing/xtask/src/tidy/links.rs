@@ -26,7 +26,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
     let pages = tree.texts("md").map(|(path, text)| (path, of_page(path, text)));
     let sources = SOURCES.iter().flat_map(|extension| tree.texts(extension));
     // The tests of the rules name pages that do not exist.
-    let sources = sources.filter(|(path, _)| !path.starts_with("xtask/src/tidy/"));
+    let sources = sources.filter(|(path, _)| !path.starts_with("testing/xtask/src/tidy/"));
     for (file, links) in pages.chain(sources.map(|(path, text)| (path, of_source(text)))) {
         for Link { line, target, path } in links {
             let Some(path) = path.filter(|path| path.is_empty() || tree.contains(path)) else {

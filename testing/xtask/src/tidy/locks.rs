@@ -8,11 +8,11 @@ use crate::tree::Tree;
 const STD_SYNC: &str = "std::sync::";
 /// Allowed from `std::sync`, because the scheduler does not need to control it.
 const ALLOWED: &str = "Arc";
-const LOCKS_MODULE: &str = "engine/src/locks.rs";
+const LOCKS_MODULE: &str = "engine/log/src/locks.rs";
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
     for (path, text) in tree.texts("rs") {
-        if !path.starts_with("engine/src/") || path == LOCKS_MODULE || is_test(path) {
+        if !path.starts_with("engine/log/src/") || path == LOCKS_MODULE || is_test(path) {
             continue;
         }
         for (line, content) in numbered(without_inline_tests(text)) {

@@ -8,14 +8,14 @@ use crate::tree::Tree;
 fn valid_tree() -> Tree {
     tree(&[
         (
-            "engine/Cargo.toml",
+            "engine/log/Cargo.toml",
             "[package]\nname = \"tidelog-engine\"\n[dependencies]\ntidelog-wire.workspace = true\n",
         ),
-        ("engine/src/lib.rs", "//! Engine.\npub mod recovery;\nmod segment;\n"),
-        ("engine/src/segment.rs", "#[error(\"E0102 {path}: damaged\")]\n"),
-        ("engine/src/recovery.rs", "mod table;\n"),
-        ("engine/src/recovery/table.rs", "//! Rows.\n"),
-        ("engine/tests/crash.rs", "assert!(text.starts_with(\"E0102 \"));\n"),
+        ("engine/log/src/lib.rs", "//! Engine.\npub mod recovery;\nmod segment;\n"),
+        ("engine/log/src/segment.rs", "#[error(\"E0102 {path}: damaged\")]\n"),
+        ("engine/log/src/recovery.rs", "mod table;\n"),
+        ("engine/log/src/recovery/table.rs", "//! Rows.\n"),
+        ("engine/log/tests/crash.rs", "assert!(text.starts_with(\"E0102 \"));\n"),
         ("docs/errors/E0102.md", "# E0102: damaged\n\n## Cause\n\n## Risk to data\n\n## What to do\n"),
         ("docs/errors/README.md", "# Errors\n"),
         ("docs/SUMMARY.md", "# Summary\n\n- [Error codes](errors/README.md)\n"),
@@ -51,8 +51,11 @@ fn a_valid_tree_has_no_findings() {
 #[test]
 fn a_file_of_801_lines_is_too_long_and_one_of_800_is_not() {
     let lines = |count: usize| format!("const A: &str = \"E0102 \";\n{}", "//\n".repeat(count - 1));
-    assert_eq!(with("engine/src/segment.rs", &lines(800)), Vec::<String>::new());
-    assert_only(&with("engine/src/segment.rs", &lines(801)), "engine/src/segment.rs: length: 801 lines");
+    assert_eq!(with("engine/log/src/segment.rs", &lines(800)), Vec::<String>::new());
+    assert_only(
+        &with("engine/log/src/segment.rs", &lines(801)),
+        "engine/log/src/segment.rs: length: 801 lines",
+    );
 }
 
 /// An invariant that no test breaks may be unable to fail.
@@ -63,9 +66,12 @@ fn each_invariant_has_a_row_with_a_test_that_exists() {
     let with = |variant: &str, test: &str| {
         let mut tree = valid_tree();
         let text = format!("/// Which.\npub enum LogInvariant {{\n    /// What.\n    {variant},\n}}\n");
-        tree.insert("engine/src/invariants.rs", text.into_bytes());
-        tree.insert("engine/src/lib.rs", b"pub mod invariants;\npub mod recovery;\nmod segment;\n".to_vec());
-        tree.insert("engine/tests/crash.rs", format!("fn {test}() {{}} // \"E0102 \"\n").into_bytes());
+        tree.insert("engine/log/src/invariants.rs", text.into_bytes());
+        tree.insert(
+            "engine/log/src/lib.rs",
+            b"pub mod invariants;\npub mod recovery;\nmod segment;\n".to_vec(),
+        );
+        tree.insert("engine/log/tests/crash.rs", format!("fn {test}() {{}} // \"E0102 \"\n").into_bytes());
         tree.insert("docs/design/invariants.md", page.as_bytes().to_vec());
         check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
@@ -75,11 +81,11 @@ fn each_invariant_has_a_row_with_a_test_that_exists() {
     assert!(renamed.len() == 2 && renamed.iter().any(|found| found.contains("`StartRises` has no row")));
 }
 
-/// The findings of the rule `broker` for these files of `broker/src`.
+/// The findings of the rule `broker` for these files of `broker/core/src`.
 fn in_broker(files: &[(&str, &str)]) -> Vec<String> {
     let mut tree = valid_tree();
     for (path, text) in files {
-        tree.insert(&format!("broker/src/{path}"), text.as_bytes().to_vec());
+        tree.insert(&format!("broker/core/src/{path}"), text.as_bytes().to_vec());
     }
     check(&tree).iter().filter(|found| found.rule == "broker").map(ToString::to_string).collect()
 }
@@ -123,21 +129,24 @@ fn methods_for_the_type_of_another_module_of_the_broker_are_found() {
 #[test]
 fn a_vague_name_of_a_file_or_folder_is_found() {
     assert_only(&with("docs/misc/notes.md", ""), "names: `misc`");
-    assert!(with("engine/src/utils.rs", "")[0].contains("names: `utils.rs`"));
+    assert!(with("engine/log/src/utils.rs", "")[0].contains("names: `utils.rs`"));
 }
 
 #[test]
 fn a_file_without_a_mod_line_is_found() {
-    assert_only(&with("engine/src/forgotten.rs", ""), "engine/src/forgotten.rs: reachable");
+    assert_only(&with("engine/log/src/forgotten.rs", ""), "engine/log/src/forgotten.rs: reachable");
     // `recovery.rs` declares `mod table`, which is `recovery/table.rs` and not `table.rs`.
-    assert_only(&with("engine/src/table.rs", ""), "engine/src/table.rs: reachable");
+    assert_only(&with("engine/log/src/table.rs", ""), "engine/log/src/table.rs: reachable");
 }
 
 #[test]
 fn crate_roots_and_named_paths_are_reachable() {
-    for path in
-        ["engine/src/bin/tool.rs", "engine/tests/other.rs", "engine/benches/speed.rs", "engine/build.rs"]
-    {
+    for path in [
+        "engine/log/src/bin/tool.rs",
+        "engine/log/tests/other.rs",
+        "engine/log/benches/speed.rs",
+        "engine/log/build.rs",
+    ] {
         assert_eq!(with(path, ""), Vec::<String>::new(), "{path}");
     }
     let mut tree = valid_tree();
@@ -149,15 +158,15 @@ fn crate_roots_and_named_paths_are_reachable() {
 #[test]
 fn a_dependency_that_the_layers_forbid_is_found() {
     let manifest = "[package]\n[dependencies]\ntidelog-consensus.workspace = true\n";
-    assert_only(&with("engine/Cargo.toml", manifest), "engine must not depend on consensus");
+    assert_only(&with("engine/log/Cargo.toml", manifest), "engine must not depend on consensus");
     let for_tests = "[package]\n[dev-dependencies]\ntidelog-consensus.workspace = true\n";
-    assert_eq!(with("engine/Cargo.toml", for_tests), Vec::<String>::new());
+    assert_eq!(with("engine/log/Cargo.toml", for_tests), Vec::<String>::new());
 }
 
 #[test]
 fn tokio_in_the_replicated_state_is_found() {
     let manifest = "[package]\n[dependencies]\ntokio.workspace = true\n";
-    assert_only(&with("state/Cargo.toml", manifest), "state must not depend on tokio");
+    assert_only(&with("consensus/state/Cargo.toml", manifest), "state must not depend on tokio");
 }
 
 #[test]
@@ -173,21 +182,21 @@ fn a_listener_that_bypasses_the_broker_is_found() {
 
 #[test]
 fn a_code_without_a_page_is_found() {
-    let findings = with("engine/src/segment.rs", "\"E0102 \"\n\"E0103 \"\n");
-    assert_only(&findings, "engine/src/segment.rs:2: codes: E0103 has no page");
+    let findings = with("engine/log/src/segment.rs", "\"E0102 \"\n\"E0103 \"\n");
+    assert_only(&findings, "engine/log/src/segment.rs:2: codes: E0103 has no page");
 }
 
 #[test]
 fn a_code_used_twice_is_found() {
-    let findings = with("engine/src/recovery/table.rs", "#[error(\"E0102 {path}: something else\")]\n");
+    let findings = with("engine/log/src/recovery/table.rs", "#[error(\"E0102 {path}: something else\")]\n");
     assert_only(&findings, "E0102 is already used at");
 }
 
 #[test]
 fn a_code_of_another_crate_is_found() {
     let mut tree = valid_tree();
-    tree.insert("wire/src/x.rs", b"\"E0199 \"".to_vec());
-    tree.insert("wire/Cargo.toml", b"[package]\npath = \"src/x.rs\"\n".to_vec());
+    tree.insert("engine/records/src/x.rs", b"\"E0199 \"".to_vec());
+    tree.insert("engine/records/Cargo.toml", b"[package]\npath = \"src/x.rs\"\n".to_vec());
     let findings: Vec<String> = check(&tree).iter().map(ToString::to_string).collect();
     assert!(findings.iter().any(|finding| finding.contains("outside the range")), "{findings:?}");
 }
@@ -234,7 +243,10 @@ fn an_anchor_without_a_heading_is_found() {
 #[test]
 fn a_dead_url_of_the_repository_or_a_missing_page_in_the_source_is_found() {
     assert_only(&with("README.md", &format!("[a]({REPOSITORY}engine/none.rs)\n")), "does not exist");
-    assert_only(&with("engine/tests/crash.rs", "// See docs/none.md.\n"), "`docs/none.md` does not exist");
+    assert_only(
+        &with("engine/log/tests/crash.rs", "// See docs/none.md.\n"),
+        "`docs/none.md` does not exist",
+    );
     let alert =
         |anchor: &str| with("alerts.yml", &format!("url: {REPOSITORY}docs/errors/E0102.md#{anchor}\n"));
     assert_eq!(alert("cause"), Vec::<String>::new());
@@ -252,10 +264,10 @@ fn a_page_or_a_link_that_the_book_would_lack_is_found() {
     };
     assert_only(&findings("docs/start/new.md", ""), "docs/SUMMARY.md does not list this page");
     let with_link = |target: &str| findings("docs/errors/README.md", &format!("[a]({target})\n"));
-    for target in ["E0102.md", "../images/a.png", &format!("{REPOSITORY}engine/src/lib.rs")] {
+    for target in ["E0102.md", "../images/a.png", &format!("{REPOSITORY}engine/log/src/lib.rs")] {
         assert_eq!(with_link(target), Vec::<String>::new(), "{target}");
     }
-    for target in ["../../engine/src/lib.rs", "../images", "../SUMMARY.md"] {
+    for target in ["../../engine/log/src/lib.rs", "../images", "../SUMMARY.md"] {
         assert_only(&with_link(target), "book: the book has no");
     }
 }
@@ -274,20 +286,23 @@ fn a_path_of_one_machine_is_found() {
 
 #[test]
 fn a_lock_of_the_engine_from_std_is_found() {
-    let segment = "engine/src/segment.rs";
+    let segment = "engine/log/src/segment.rs";
     let error = "#[error(\"E0102 {path}: damaged\")]\n";
     assert_only(&with(segment, &format!("use std::sync::{{Arc, Mutex}};\n{error}")), "must take locks");
     assert_only(&with(segment, &format!("use std::sync::atomic::AtomicBool;\n{error}")), "must take locks");
     assert_eq!(with(segment, &format!("use std::sync::Arc;\n{error}")), Vec::<String>::new());
-    assert_eq!(with("engine/tests/crash.rs", "use std::sync::Mutex;\n"), Vec::<String>::new());
+    assert_eq!(with("engine/log/tests/crash.rs", "use std::sync::Mutex;\n"), Vec::<String>::new());
 }
 
 #[test]
 fn an_ignored_or_sleeping_test_is_found() {
-    assert_only(&with("engine/tests/crash.rs", concat!("#[ig", "nore]\n")), "a test is ignored");
-    assert_only(&with("engine/tests/crash.rs", concat!("#[ig", "nore = \"slow\"]\n")), "a test is ignored");
-    assert_only(&with("engine/tests/crash.rs", concat!("thread::sl", "eep(x)\n")), "a test sleeps");
-    assert!(is_test("engine/src/recovery/tests.rs") && !is_test("engine/src/attests.rs"));
+    assert_only(&with("engine/log/tests/crash.rs", concat!("#[ig", "nore]\n")), "a test is ignored");
+    assert_only(
+        &with("engine/log/tests/crash.rs", concat!("#[ig", "nore = \"slow\"]\n")),
+        "a test is ignored",
+    );
+    assert_only(&with("engine/log/tests/crash.rs", concat!("thread::sl", "eep(x)\n")), "a test sleeps");
+    assert!(is_test("engine/log/src/recovery/tests.rs") && !is_test("engine/log/src/attests.rs"));
 }
 
 #[test]
@@ -295,10 +310,10 @@ fn a_test_that_yields_in_a_loop_is_found() {
     let step = concat!("yield_", "now();");
     for head in ["while !done() {", "let found = loop {", "while one()\n    && other()\n{"] {
         let spinning = format!("{head}\n    if busy() {{\n        {step}\n    }}\n}}\n");
-        assert_only(&with("engine/tests/crash.rs", &spinning), "a test spins");
+        assert_only(&with("engine/log/tests/crash.rs", &spinning), "a test spins");
     }
     let once = format!("while let Some(task) = next() {{\n    start(task);\n}}\n{step}\n");
-    assert_eq!(with("engine/tests/crash.rs", &once), Vec::<String>::new());
+    assert_eq!(with("engine/log/tests/crash.rs", &once), Vec::<String>::new());
 }
 
 #[test]

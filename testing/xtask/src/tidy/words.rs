@@ -29,9 +29,10 @@ const BROKER_SLEEP: &str = concat!("effects().sl", "eep(");
 /// In a loop, this call takes the processor from what the test waits for.
 const YIELD: &str = concat!("yield_", "now()");
 /// Paths that only serve tests, although their names do not say so.
-const TEST_SUPPORT: [&str; 2] = ["testing/harness/", "broker/src/test_node.rs"];
+const TEST_SUPPORT: [&str; 2] = ["testing/harness/", "broker/core/src/test_node.rs"];
 /// Tests that yield in a loop to provoke a race between threads.
-const RACES: [&str; 2] = ["engine/tests/scenarios/stress.rs", "engine/tests/scenarios/record_log/reading.rs"];
+const RACES: [&str; 2] =
+    ["engine/log/tests/scenarios/stress.rs", "engine/log/tests/scenarios/record_log/reading.rs"];
 
 pub(super) fn markers_and_private_paths(tree: &Tree, report: &mut Report) {
     for extension in ["rs", "md", "toml", "sh", "yml", "py"] {

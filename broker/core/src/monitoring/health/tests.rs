@@ -603,7 +603,7 @@ fn a_task_that_fails_degrades_the_cluster_unless_the_batch_of_a_client_is_the_ca
 
 #[test]
 fn the_reference_explains_every_kind_of_finding() {
-    let page = include_str!("../../../../docs/operations/health.md");
+    let page = include_str!("../../../../../docs/operations/health.md");
     for kind in FindingKind::ALL {
         assert!(page.contains(&format!("\n### {}\n", kind.name())), "{kind:?}");
     }

@@ -265,7 +265,7 @@ fn the_documentation_shows_the_same_rows() {
             format!("| {} | {:?} | {state} | {voted} | {:?} |", row.name, row.join, row.verdict)
         })
         .collect();
-    let text = include_str!("../../../../docs/design/recovery.md");
+    let text = include_str!("../../../../../docs/design/recovery.md");
     let is_row =
         |line: &&str| ["| log_", "| state_", "| vote_", "| blank"].iter().any(|name| line.starts_with(name));
     let shown: Vec<&str> = text.lines().filter(is_row).collect();

@@ -27,7 +27,7 @@ fn reference() -> Vec<String> {
 
 #[test]
 fn the_reference_page_has_the_tables() {
-    let page = include_str!("../../../../docs/reference/settings.md");
+    let page = include_str!("../../../../../docs/reference/settings.md");
     for table in reference() {
         assert!(page.contains(&table), "docs/reference/settings.md must have this table:\n{table}");
     }

@@ -105,7 +105,7 @@ fn recorded(workload: Workload) -> Vec<Target> {
 
 /// The table of a workload in the document, between its markers.
 fn documented(name: &str) -> &'static str {
-    let all = include_str!("../../../../docs/testing/faults.md");
+    let all = include_str!("../../../../../docs/testing/faults.md");
     let from = all.split_once(&format!("<!-- table: {name} -->")).map_or("", |(_, from)| from);
     from.split_once("<!-- end of table -->").map_or("", |(table, _)| table).trim()
 }

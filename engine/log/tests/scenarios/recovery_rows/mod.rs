@@ -81,7 +81,7 @@ fn every_row_of_the_table_of_logs_has_its_scenario() {
 /// The tables in `docs/design/recovery.md` must have exactly the rows of the code.
 #[test]
 fn the_documentation_shows_the_same_rows() {
-    let text = include_str!("../../../../docs/design/recovery.md");
+    let text = include_str!("../../../../../docs/design/recovery.md");
     let any = |all: bool, shown: String| if all { "any".to_owned() } else { shown };
     let logs = TABLE.iter().map(|row| {
         let mode = any(row.modes.len() == 2, format!("{:?}", row.modes[0]));

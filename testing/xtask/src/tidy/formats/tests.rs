@@ -33,7 +33,7 @@ impl Mark {
 const PAGE: &str = "\
 # Marks
 
-<!-- layout: engine/src/lib.rs Mark MARK_BYTES -->
+<!-- layout: engine/log/src/lib.rs Mark MARK_BYTES -->
 | at | size | field | why |
 |---:|---:|---|---|
 | 0 | 8 | magic | `TIDEMARK` |
@@ -45,7 +45,7 @@ Golden bytes: `mark.bin`.
 <!-- limits -->
 | limit | value | where |
 |---|---|---|
-| a mark | 16 bytes | `engine/src/lib.rs` `MARK_BYTES` |
+| a mark | 16 bytes | `engine/log/src/lib.rs` `MARK_BYTES` |
 
 Recovery meets it in row `end_above`.
 ";
@@ -56,11 +56,11 @@ const TABLE: &str = "//! Rows.\nconst TABLE: &[Row] = &[row(\"end_above\", ANY)]
 /// findings.
 fn findings_after(changes: &[(&str, &str, &str)]) -> Vec<String> {
     let mut tree = Tree::default();
-    tree.insert("engine/Cargo.toml", b"[package]\n".to_vec());
+    tree.insert("engine/log/Cargo.toml", b"[package]\n".to_vec());
     let files = [
-        ("engine/src/lib.rs", SOURCE.to_owned() + "mod classifier;\n"),
-        ("engine/src/classifier.rs", "mod table;\n".to_owned()),
-        ("engine/src/classifier/table.rs", TABLE.to_owned()),
+        ("engine/log/src/lib.rs", SOURCE.to_owned() + "mod classifier;\n"),
+        ("engine/log/src/classifier.rs", "mod table;\n".to_owned()),
+        ("engine/log/src/classifier/table.rs", TABLE.to_owned()),
         ("docs/formats/mark.md", PAGE.to_owned()),
     ];
     for (path, mut text) in files {
@@ -70,7 +70,7 @@ fn findings_after(changes: &[(&str, &str, &str)]) -> Vec<String> {
         }
         tree.insert(path, text.into_bytes());
     }
-    tree.insert("engine/testdata/format-1/mark.bin", vec![0xff]);
+    tree.insert("engine/log/testdata/format-1/mark.bin", vec![0xff]);
     check(&tree).iter().map(ToString::to_string).collect()
 }
 
@@ -81,7 +81,7 @@ fn assert_found(changes: &[(&str, &str, &str)], expected: &str) {
 }
 
 const DOC: &str = "docs/formats/mark.md";
-const LIB: &str = "engine/src/lib.rs";
+const LIB: &str = "engine/log/src/lib.rs";
 
 #[test]
 fn a_document_that_equals_the_source_has_no_findings() {
@@ -94,7 +94,7 @@ fn an_undocumented_entry_of_the_data_directory_is_found() {
     let page = |row: &str| {
         let mut tree = Tree::default();
         let source = "fn dir(data_dir: &Path) -> PathBuf {\n    data_dir.join(\"repair\")\n}\n";
-        tree.insert("engine/src/repair.rs", source.as_bytes().to_vec());
+        tree.insert("engine/log/src/repair.rs", source.as_bytes().to_vec());
         tree.insert("docs/formats/directory.md", row.as_bytes().to_vec());
         check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
@@ -108,13 +108,13 @@ fn an_undocumented_entry_of_the_data_directory_is_found() {
 fn a_wrong_name_position_size_or_count_in_the_document_is_found() {
     assert_found(
         &[(DOC, "| base |", "| first |")],
-        "mark.md:7: formats: first at 8, 4 bytes, but engine/src/lib.rs:12 has base",
+        "mark.md:7: formats: first at 8, 4 bytes, but engine/log/src/lib.rs:12 has base",
     );
     assert_found(&[(DOC, "| 8 | 4 | base", "| 8 | 2 | base")], "base at 8, 2 bytes");
     assert_found(&[(DOC, "| 12 | 4 | length", "| 8 | 4 | length")], "length at 8");
     assert_found(
         &[(DOC, "| 12 | 4 | length | it ends |\n", "")],
-        "2 fields, but `Mark` in engine/src/lib.rs has 3",
+        "2 fields, but `Mark` in engine/log/src/lib.rs has 3",
     );
 }
 
@@ -122,18 +122,18 @@ fn a_wrong_name_position_size_or_count_in_the_document_is_found() {
 fn a_change_of_the_source_without_the_document_is_found() {
     assert_found(
         &[(LIB, "|  8 |    4 | `base`   |", "|  8 |    4 | `start`  |")],
-        "base at 8, 4 bytes, but engine/src/lib.rs:12 has start",
+        "base at 8, 4 bytes, but engine/log/src/lib.rs:12 has start",
     );
     assert_found(
         &[(LIB, "4 << 2", "5 << 2")],
-        "the table ends at 16, but `MARK_BYTES` in engine/src/lib.rs is 20",
+        "the table ends at 16, but `MARK_BYTES` in engine/log/src/lib.rs is 20",
     );
     assert_found(&[(LIB, "b\"TIDEMARK\"", "b\"TIDEMORK\"")], "does not define the magic `TIDEMARK`");
     let swapped = [(LIB, "&self.base.to", "&self.other.to"), (LIB, "&self.length.to", "&self.base.to")];
-    assert_found(&swapped, "`Mark::encode` in engine/src/lib.rs does not write `length`");
+    assert_found(&swapped, "`Mark::encode` in engine/log/src/lib.rs does not write `length`");
     assert_found(
         &[(LIB, "struct Mark", "struct Note")],
-        "the documentation of `Mark` in engine/src/lib.rs has no layout table",
+        "the documentation of `Mark` in engine/log/src/lib.rs has no layout table",
     );
 }
 
@@ -148,19 +148,19 @@ fn a_table_with_a_gap_is_found_in_document_and_source() {
 #[test]
 fn a_table_without_a_comment_and_a_comment_without_a_table_are_found() {
     assert_found(
-        &[(DOC, "<!-- layout: engine/src/lib.rs Mark MARK_BYTES -->\n", "")],
+        &[(DOC, "<!-- layout: engine/log/src/lib.rs Mark MARK_BYTES -->\n", "")],
         "needs a comment `<!-- layout: FILE ITEM -->`",
     );
     assert_found(
         &[(DOC, "src/lib.rs Mark MARK", "src/none.rs Mark MARK")],
-        "`engine/src/none.rs` does not exist",
+        "`engine/log/src/none.rs` does not exist",
     );
     assert_found(&[(DOC, "| at | size | field", "| from | size | field")], "no table follows `layout: ");
 }
 
 #[test]
 fn a_limit_that_differs_from_its_constant_is_found() {
-    assert_found(&[(DOC, "16 bytes", "16 KiB")], "`16 KiB`, but `MARK_BYTES` in engine/src/lib.rs is 16");
+    assert_found(&[(DOC, "16 bytes", "16 KiB")], "`16 KiB`, but `MARK_BYTES` in engine/log/src/lib.rs is 16");
     assert_found(&[(DOC, "` `MARK_BYTES`", "` `MARK_LIMIT`")], "has no constant `MARK_LIMIT`");
     assert_found(&[(DOC, "| limit |", "limit")], "no table of limits follows");
 }

@@ -209,7 +209,7 @@ fn the_documentation_shows_the_same_rows() {
     let shown_row =
         |row: &Row| format!("| {} | {:?} | {:?} | {:?} |", row.name, row.parts, row.seen, row.verdict);
     let rows: Vec<String> = TABLE.iter().map(shown_row).collect();
-    let text = include_str!("../../../../../docs/design/recovery.md");
+    let text = include_str!("../../../../../../docs/design/recovery.md");
     let shown: Vec<&str> = text.lines().filter(|line| line.starts_with("| raft_log_")).collect();
     assert_eq!(shown, rows, "as they should be:\n{}", rows.join("\n"));
 }
