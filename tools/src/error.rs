@@ -397,11 +397,6 @@ pub enum CliError {
     )]
     JobsUnconfirmed { jobs: u64 },
     #[error(
-        "E3402 channel `{channel}` has `delivery.delay.enable=false`, so workers would get the records at once; nothing was \
-         sent: create a channel with `--set delivery.delay.enable=true`"
-    )]
-    NoDelays { channel: String },
-    #[error(
         "E3403 `{name}` is a consumer group or no group, expected a share group; nothing was changed: `tidelog group list` shows all"
     )]
     NoShareGroup { name: String },

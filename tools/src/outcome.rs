@@ -177,7 +177,6 @@ impl CliError {
             | Self::NotCreated { .. }
             | Self::NoCursor { .. }
             | Self::JobNotStarted { .. }
-            | Self::NoDelays { .. }
             | Self::NoShareGroup { .. }
             | Self::NoDeadLetter { .. }
             | Self::NoQueue { .. }

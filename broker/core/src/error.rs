@@ -144,6 +144,12 @@ pub enum BrokerError {
     )]
     InvalidDeliveryTime { reason: String },
     #[error(
+        "E3402 a record has the delivery time {time} in the header `tidelog-deliver-at`, but its channel has \
+         `delivery.delay.enable=false`, so workers would get it at once; nothing was appended: create a channel with \
+         `--set delivery.delay.enable=true`, or remove the header"
+    )]
+    NoDelays { time: TimestampMs },
+    #[error(
         "E2433 `{name}` is a consumer group, and a share group cannot have its name; nothing was done: choose another name, or \
          delete the consumer group"
     )]
@@ -337,7 +343,8 @@ impl BrokerError {
             Self::InvalidBatch { .. }
             | Self::KeyMissing { .. }
             | Self::InvalidTimestamp { .. }
-            | Self::InvalidDeliveryTime { .. } => (ErrorCode::InvalidBatch, Retry::Never),
+            | Self::InvalidDeliveryTime { .. }
+            | Self::NoDelays { .. } => (ErrorCode::InvalidBatch, Retry::Never),
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
             Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
             Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),

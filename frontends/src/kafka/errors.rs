@@ -200,7 +200,9 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::BatchTooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
-        BrokerError::InvalidDeliveryTime { .. } | BrokerError::KeyReused { .. } => ErrorCode::INVALID_RECORD,
+        BrokerError::InvalidDeliveryTime { .. }
+        | BrokerError::NoDelays { .. }
+        | BrokerError::KeyReused { .. } => ErrorCode::INVALID_RECORD,
         BrokerError::LockLost { .. } => ErrorCode::INVALID_RECORD_STATE,
         BrokerError::NotSubscribed { .. } | BrokerError::ConsumerGroupExists { .. } => {
             ErrorCode::GROUP_ID_NOT_FOUND

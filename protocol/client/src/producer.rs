@@ -67,7 +67,7 @@ impl NewRecord {
 
     /// Lets work queues deliver the record at `time` at the earliest. Other consumers see it at once.
     ///
-    /// This sets the header [`DELIVER_AT`]. Queues **ignore** it unless the channel has the setting
+    /// This sets the header [`DELIVER_AT`]. Nodes refuse a time in the future unless the channel has the setting
     /// `delivery.delay.enable`: see [`Client::settings`].
     #[must_use]
     pub fn deliver_at(mut self, time: TimestampMs) -> Self {

@@ -95,9 +95,6 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         refuse_if(!is_copy && produce.shape.repartition, "--repartition needs --format json")?;
         let lines = produce.input.open()?;
         online::wait_for_answer(client, profile).await?;
-        if produce.shape.delay.is_some() {
-            check_delays(client, &produce.channel).await?;
-        }
         if is_copy {
             warn_of_new_timestamps(client, &produce.channel).await?;
         }
@@ -114,13 +111,6 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
     summary.failure = failure.as_ref().map(|error| Failure::new(error, outcome));
     output.print(&summary);
     failure.map_or(Ok(()), Err)
-}
-
-/// Fails if the queues of the channel would deliver a delayed record at once.
-async fn check_delays(client: &Client, channel: &str) -> Result<()> {
-    client.active_channel(channel).await?;
-    let is_enabled = has_setting(client, channel, "delivery.delay.enable", "true").await?;
-    if is_enabled { Ok(()) } else { Err(CliError::NoDelays { channel: channel.to_owned() }) }
 }
 
 /// A client may write to a channel without the permission to see its settings.

@@ -305,7 +305,10 @@ fn a_command_that_cannot_start_is_no_failure_but_a_timeout_is_and_kills_all_its_
     cluster.send_with(&["jobs"], b"sooner\n");
     assert_eq!(worked(&cluster, &["--max", "1"], "cat"), "sooner");
     assert_eq!(number(&cluster.json(&["group", "describe", "jobs"]), "/delayed"), 1);
-    assert!(cluster.refused(1, &["produce", "dlq.jobs", "--delay", "1h"]).contains("E3402"));
+    let file = cluster.dir().join("later.txt");
+    std::fs::write(&file, "later\n").unwrap();
+    let produce = ["produce", "dlq.jobs", "--delay", "1h", "--file", file.to_str().unwrap()];
+    assert!(cluster.refused(1, &produce).contains("E3402"));
 }
 
 /// Regression: behind `| head -1`, every further job died of SIGPIPE, and the whole backlog became dead letters. The first fix

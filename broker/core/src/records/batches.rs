@@ -18,7 +18,7 @@ use tidelog_state::channels::settings::{EffectiveSettings, Setting};
 use tidelog_wire::batch::{
     AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES, ProducerStamp,
 };
-use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::ids::{Generation, LogId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
 use tidelog_wire::records::{ControlRecord, Summary, verify};
@@ -152,6 +152,30 @@ impl Records<'_> {
     /// Verifies the batches of one request for [`Records::produce`]. Returns a result for each, in order.
     pub async fn check_batches(self, batches: Vec<Bytes>) -> Vec<Checked> {
         self.check_all(batches, Rules::Producer, self.context.limits().request).await
+    }
+
+    /// As [`Records::check_batches`], for the batch of a native client. It is skipped if this node would refuse it anyway.
+    pub(super) async fn check_native(self, log: LogId, batch: Bytes) -> Checked {
+        let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
+        let checked = self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped);
+        self.check_no_early_delivery(log.generation, &checked).map_or_else(Checked::refused, |()| checked)
+    }
+
+    /// Refuses a record that asks for a delay, if the queues of its channel would deliver it at once.
+    ///
+    /// Kafka's protocol has no such rule: its applications and mirrors pass on headers that they do not know.
+    pub(super) fn check_no_early_delivery(
+        self,
+        generation: Generation,
+        checked: &Checked,
+    ) -> Result<(), BrokerError> {
+        let latest = checked.0.as_ref().ok().and_then(|found| found.1.latest_delivery);
+        let Some(time) = latest.filter(|time| *time > self.context.time()) else { return Ok(()) };
+        let catalogue = self.context.open()?.catalogue();
+        match catalogue.channel_of(generation) {
+            Some(channel) if !catalogue.settings(channel).delays() => Err(BrokerError::NoDelays { time }),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// As [`Records::check_batches`], for a client that cannot retry.

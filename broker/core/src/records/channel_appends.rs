@@ -25,7 +25,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Records;
@@ -178,7 +178,9 @@ impl Records<'_> {
         let (spare_key, now) = (key.map_or_else(random, |key| key.id), self.context.time());
         let mut batched = append.batched(partitions, &spare_key, now).map_err(reply)?;
         let reserved = key.as_mut().filter(|_| partitions > 1);
-        if reserved.is_some() || batched.parts.len() > 1 {
+        let mut headers = append.records.iter().flat_map(|record| &record.headers);
+        let asks_for_delay = headers.any(|(name, _)| **name == *DELIVER_AT.as_bytes());
+        if reserved.is_some() || batched.parts.len() > 1 || asks_for_delay {
             self.check_parts(&catalogue, generation, &batched).await.map_err(reply)?;
         }
         if let Some(key) = reserved {
@@ -222,7 +224,7 @@ impl Records<'_> {
         Ok((generation, channel.partitions()))
     }
 
-    /// Makes the checks of the leaders in advance.
+    /// Makes the checks of the leaders in advance, and that of delays.
     async fn check_parts(
         self,
         catalogue: &Catalogue,
@@ -240,6 +242,7 @@ impl Records<'_> {
                 let found = (0..).zip(places).find(|(_, place)| **place == (partition, own));
                 found.map_or(own, |(number, _)| number)
             };
+            self.check_no_early_delivery(generation, &batch)?;
             validated(batch.renumbered(in_request), bytes_max, &settings, now)?;
         }
         Ok(())

@@ -75,7 +75,7 @@ impl Records<'_> {
 
     /// As [`Records::produce`] in a cluster that encrypts, for a batch that is not verified yet.
     async fn produce_encrypted(self, log: LogId, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
-        let checked = self.check_batches(vec![batch.clone()]).await.pop().unwrap_or_else(Checked::skipped);
+        let checked = self.check_native(log, batch.clone()).await;
         let mut run = [Append::single(log, checked)];
         self.prepare_encryption(&mut run, batch.len(), self.context.deadline()).await;
         let (result, handle) =
@@ -95,10 +95,7 @@ impl Records<'_> {
             Request::Produce { log } if self.encrypts() && self.takes_batches(log) => {
                 Box::pin(self.produce_encrypted(log, batch)).await
             }
-            Request::Produce { log } => {
-                let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
-                self.produce(log, self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped))
-            }
+            Request::Produce { log } => self.produce(log, self.check_native(log, batch).await),
             Request::Copy { log, base, chain, after, purpose } => {
                 let has_gaps = after.is_some();
                 let source = match purpose {

@@ -231,6 +231,24 @@ async fn only_the_receipt_of_the_last_delivery_decides_about_a_job() {
     assert_eq!(shop.acknowledge("accept", &[second]).await, "409 E2271");
 }
 
+/// Regression: only the command line checked for delays. So a job for "in one hour" got the status 201, and ran at once.
+#[tokio::test]
+async fn a_channel_without_delays_refuses_a_job_for_later() {
+    let shop = Shop::start().await;
+    shop.served.set_user("mail", "secret", &[("write", "channel:orders")]).await;
+    let client = shop.served.client().logged_in("mail", "secret").await;
+    let append = async |time: u64| {
+        let path = format!("/v1/channels/orders/raw?header=tidelog-deliver-at={time}");
+        client.send("POST", &path, b"cancel").await
+    };
+
+    let refused = append(9_000_000_000_000).await;
+
+    assert_eq!(refused.refusal(), "400 E3402");
+    assert_eq!(values(&shop.client.read(RECORDS).await), [""; 0]);
+    assert_eq!(append(1).await.status, 201, "this job is due");
+}
+
 #[tokio::test]
 async fn jobs_and_streams_share_the_quota_for_reading() {
     let (shop, large) = (Shop::start().await, "x".repeat(500_000));
