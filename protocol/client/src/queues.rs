@@ -7,7 +7,7 @@
 
 use tidelog_messages::protocol::{
     Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, ErrorCode, NewChannel,
-    QueueAnswer, QueueRequest, Request, Settled, ShareGroupInfo, ShareGroupSummary,
+    QueueAnswer, QueueRequest, Request, Settled, ShareGroupInfo, ShareGroupSummary, WORKER_SETTINGS,
 };
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
@@ -18,13 +18,6 @@ use crate::error::ClientError;
 
 /// The setting of a share group that names its dead-letter channel.
 pub const DEAD_LETTER_CHANNEL: &str = "errors.deadletterqueue.topic.name";
-/// With these settings and a dead-letter channel, a group skips no record and drops none.
-const SAFE_SETTINGS: [(&str, &str); 4] = [
-    ("share.auto.offset.reset", "earliest"),
-    ("share.isolation.level", "read_committed"),
-    ("share.release.backoff.mode", "exponential"),
-    ("errors.deadletterqueue.copy.record.enable", "true"),
-];
 /// Most offsets or ranges in one request. A node accepts 64 KiB.
 pub(crate) const ITEMS_PER_REQUEST_MAX: usize = 2_048;
 /// How often the client tries to create a dead-letter channel while the outcome is unknown.
@@ -89,7 +82,7 @@ impl Client {
         }
         let failed =
             |source| ClientError::GroupNotCreated { group: group.to_owned(), source: Box::new(source) };
-        let mut set: Vec<_> = SAFE_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let mut set: Vec<_> = WORKER_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         if !settings.iter().any(|(name, _)| name == DEAD_LETTER_CHANNEL) {
             let channel = dead_letter_channel(group)?;
             self.ensure_channel(&channel).await.map_err(failed)?;

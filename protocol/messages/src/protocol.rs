@@ -100,7 +100,7 @@ pub use queues::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Acquired, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,
     LetterGaps, QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
-    Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog,
+    Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog, WORKER_SETTINGS,
 };
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, CopyPurpose, FetchRequest, Isolation, NewChannel,

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ErrorReply, FailureReport, QueueAnswer,
-    QueueRequest, Request, Retry, TakeRequest, Taken, TakenLog,
+    AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ConsumerRequest, ErrorReply, FailureReport,
+    QueueAnswer, QueueRequest, Request, Retry, TakeRequest, Taken, TakenLog, WORKER_SETTINGS,
 };
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, Partition, QueueId};
@@ -76,11 +76,31 @@ impl<'a> WorkQueues<'a> {
     }
 
     /// As [`WorkQueues::subscribe`], on any node. The queues begin at the first record, unless somebody has set
-    /// `share.auto.offset.reset`.
+    /// `share.auto.offset.reset`. A new group gets the [`WORKER_SETTINGS`], but no dead-letter channel, because the
+    /// client needs only the permission to read.
     pub async fn subscribe_anywhere(self, group: &str, channel: &str) -> Result<(), ErrorReply> {
         let starts = self.default_starts(group, channel).await.map_err(|error| error.reply())?;
+        self.create_for_workers(group, channel).await?;
         let (group, channel) = (group.to_owned(), channel.to_owned());
         self.route(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await
+    }
+
+    /// Creates a missing group. The caller has checked the permission to read it, and has a current catalogue.
+    async fn create_for_workers(self, group: &str, channel: &str) -> Result<(), ErrorReply> {
+        let catalogue = self.context.open().map_err(|error| error.reply())?.catalogue();
+        if catalogue.share_groups().get(group).is_some() {
+            return Ok(());
+        }
+        let describe = Request::Consumers(ConsumerRequest::Describe { name: group.to_owned() });
+        if let Answer::ConsumerGroup(Some(_)) =
+            Box::pin(self.forwarder().route(describe, Bytes::new())).await?
+        {
+            return Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }.reply());
+        }
+        // A refused subscription must leave no group behind, because this client may not be able to delete it.
+        drop(self.admit_subscription(&catalogue, channel).map_err(|error| error.reply())?);
+        let changes = WORKER_SETTINGS.map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
+        self.store_settings(group, changes.into(), true).await.map_err(|error| error.reply())
     }
 
     async fn default_starts(self, group: &str, channel: &str) -> Result<Vec<(LogId, Offset)>, BrokerError> {

@@ -214,7 +214,7 @@ impl<'a> WorkQueues<'a> {
     pub async fn configure(
         self,
         group: &str,
-        mut changes: BTreeMap<String, Option<String>>,
+        changes: BTreeMap<String, Option<String>>,
         only_new: bool,
     ) -> Result<(), BrokerError> {
         if only_new {
@@ -224,6 +224,16 @@ impl<'a> WorkQueues<'a> {
             }
         }
         self.check_settings(group, &changes).await?;
+        self.store_settings(group, changes, only_new).await
+    }
+
+    /// As [`WorkQueues::configure`], for changes that the client may make.
+    pub(super) async fn store_settings(
+        self,
+        group: &str,
+        mut changes: BTreeMap<String, Option<String>>,
+        only_new: bool,
+    ) -> Result<(), BrokerError> {
         let before = self.context.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
         if moves_letters(&changes) {

@@ -139,7 +139,11 @@ impl WorkQueues<'_> {
     }
 
     /// A subscription counts for each partition of its channel.
-    fn admit_subscription(self, catalogue: &Catalogue, channel: &str) -> Result<Option<Share>, BrokerError> {
+    pub(super) fn admit_subscription(
+        self,
+        catalogue: &Catalogue,
+        channel: &str,
+    ) -> Result<Option<Share>, BrokerError> {
         let queues = |name: &str| catalogue.channel(name).map_or(1, |found| u64::from(found.partitions()));
         let sizes = catalogue
             .share_groups()

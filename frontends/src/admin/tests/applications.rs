@@ -249,6 +249,21 @@ async fn a_channel_without_delays_refuses_a_job_for_later() {
     assert_eq!(append(1).await.status, 201, "this job is due");
 }
 
+/// Regression: a subscription over HTTP gave its group Kafka's defaults, so its workers ran the jobs of aborted transactions.
+#[tokio::test]
+async fn a_new_group_gets_no_job_of_an_open_transaction() {
+    let shop = Shop::start().await;
+    begin_transaction(&shop.served.broker, "open", "orders", "uncommitted").await;
+    shop.append(1, &["committed"]).await;
+
+    shop.client.ok("PUT", QUEUE, Value::Null).await;
+
+    let jobs = shop.take("count=10&wait_ms=30000").await;
+    let values: Vec<_> = jobs.iter().map(|job| &job["record"]["value"]["text"]).collect();
+    assert_eq!(values, ["committed"]);
+    assert!(shop.take("wait_ms=300").await.is_empty());
+}
+
 #[tokio::test]
 async fn jobs_and_streams_share_the_quota_for_reading() {
     let (shop, large) = (Shop::start().await, "x".repeat(500_000));

@@ -9,6 +9,13 @@ use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, QueueId, Tim
 use super::request::OffsetSpec;
 use crate::enum_table::enum_table;
 
+/// The settings of a new share group, unless a Kafka client creates it. With these and a dead-letter channel, a group skips no record and drops none.
+pub const WORKER_SETTINGS: [(&str, &str); 4] = [
+    ("share.auto.offset.reset", "earliest"),
+    ("share.isolation.level", "read_committed"),
+    ("share.release.backoff.mode", "exponential"),
+    ("errors.deadletterqueue.copy.record.enable", "true"),
+];
 /// Most records that one request takes or retries, and most ranges that it acknowledges in one log.
 pub const QUEUE_RECORDS_PER_REQUEST_MAX: usize = 65_536;
 /// Most dead letters that one request lists, retries or discards.
