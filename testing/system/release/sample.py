@@ -121,7 +121,7 @@ class Writer:
             yield ["cursor", "list", channel], [{"cursors": listed}]
         for group, commits in self.commits.items():
             listed = [{"channel": channel, "committed": offset} for channel, offset in sorted(commits.items())]
-            yield ["group", "describe", group], [{"partitions": listed}]
+            yield ["group", "describe", group], [{"partitions": among(*listed)}]
         yield ["user", "list"], [{"users": sorted(PASSWORDS)}]
         yield ["acl", "list"], [{"acls": list(self.acls), "denials": list(self.denials)}]
         yield ["certs", "revoked"], [{"revoked": list(self.revoked)}]

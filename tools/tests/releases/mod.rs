@@ -111,6 +111,14 @@ fn agrees(found: &Value, expected: &Value) -> bool {
     }
 }
 
+/// Since 0.3.0, `group describe` also lists the partitions in which a group without members has no commit.
+fn without_unread_partitions(mut printed: Value) -> Value {
+    if let Some(Value::Array(partitions)) = printed.get_mut("partitions") {
+        partitions.retain(|partition| partition.get("committed") != Some(&Value::Null));
+    }
+    printed
+}
+
 /// Runs the command of each check, and compares what it prints. On a busy machine a node may answer late, so it
 /// repeats a command that differs.
 fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
@@ -118,7 +126,7 @@ fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
         eventually(&format!("{command:?} prints {prints}"), || {
             let ended = output(cluster.command(&["--json"]).args(command));
             let objects = serde_json::Deserializer::from_slice(&ended.stdout).into_iter::<Value>();
-            let found = Value::Array(objects.map(Result::unwrap).collect());
+            let found = Value::Array(objects.map(Result::unwrap).map(without_unread_partitions).collect());
             if ended.status.success() && agrees(&found, prints) { Ok(()) } else { Err(found) }
         });
     }

@@ -4,24 +4,30 @@
 //!
 //! Not here: the ends of the logs (`crate::monitoring::usage`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::kafka::ErrorCode;
 use tidelog_messages::protocol::{CoordinatedGroups, GroupLag, ReadPosition};
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 
 use super::administration::members;
 use super::tools::assigned;
 use super::{ConsumerGroups, positions};
 
+/// Most partitions without a commit that one list has for groups without members. One commit may add all of its channel.
+const UNCOMMITTED_MAX: usize = 500_000;
+
 impl ConsumerGroups<'_> {
     /// The `wanted` consumer groups that this node coordinates, by name. Each has a position for every partition
-    /// with a commit or a member. A node that is cut off lists none, because another one may have taken over.
+    /// with a commit or a member. Without members, also for the other partitions of the channels in which it has a commit.
+    /// A node that is cut off lists none, because another one may have taken over.
     pub(crate) fn read_positions(self, wanted: impl Fn(&str) -> bool) -> CoordinatedGroups {
         let mut all = CoordinatedGroups::default();
+        let mut uncommitted_left = UNCOMMITTED_MAX;
         let coordinator = self.coordinator().ok().filter(|_| !self.context.is_cut_off());
         for group in coordinator.map(|coordinator| coordinator.led_groups()).unwrap_or_default() {
-            if let Ok(found) = self.positions_in(group, &wanted) {
+            if let Ok(found) = self.positions_in(group, &wanted, &mut uncommitted_left) {
                 all.stored_by.push(group);
                 all.groups.extend(found);
             }
@@ -35,6 +41,7 @@ impl ConsumerGroups<'_> {
         self,
         stored_by: GroupId,
         wanted: impl Fn(&str) -> bool,
+        uncommitted_left: &mut usize,
     ) -> Result<Vec<(GroupLag, Vec<ReadPosition>)>, ErrorCode> {
         let coordinator = self.coordinator()?;
         let (catalogue, mut found) = (coordinator.node.catalogue(), Vec::new());
@@ -52,6 +59,11 @@ impl ConsumerGroups<'_> {
                 state.group(&name).map(|stored| positions::current(&catalogue, stored))
             })?;
             logs.extend(commits.into_iter().flatten().map(|(log, commit)| (log, commit.offset.position())));
+            if count == 0 {
+                let unread = without_commit(&catalogue, &logs, *uncommitted_left);
+                *uncommitted_left -= unread.len();
+                logs.extend(unread.into_iter().map(|log| (log, None)));
+            }
             let lag = GroupLag {
                 name,
                 state: listed.group_state,
@@ -66,4 +78,16 @@ impl ConsumerGroups<'_> {
         }
         Ok(found)
     }
+}
+
+/// Up to `count` logs that are not in `commits`, although another log of their channel is.
+fn without_commit(
+    catalogue: &Catalogue,
+    commits: &BTreeMap<LogId, Option<Offset>>,
+    count: usize,
+) -> Vec<LogId> {
+    let generations: BTreeSet<Generation> = commits.keys().map(|log| log.generation).collect();
+    let channels = generations.into_iter().filter_map(|generation| catalogue.channel_of(generation));
+    let logs = channels.flat_map(|channel| channel.logs()).map(|(log, _)| log);
+    logs.filter(|log| !commits.contains_key(log)).take(count).collect()
 }

@@ -360,3 +360,16 @@ async fn a_member_without_a_commit_is_behind_by_all_records() {
         broker.monitoring().own_lags(broker.attached().unwrap()).await.without_commits.contains("billing")
     );
 }
+
+/// Regression: a consumer read one partition to its end, and stopped. The lag was 0, although the others had records.
+#[tokio::test]
+async fn a_group_without_members_is_behind_in_the_partitions_that_it_has_never_read() {
+    let (_node, broker) = start().await;
+    create(&broker, "unrelated").await;
+    assert_eq!(commit(&broker, NO_MEMBER, "orders", 5).await, ErrorCode::NONE);
+
+    let listed = broker.consumer_groups().read_positions(|_| true).groups;
+
+    let positions = listed[0].1.iter().map(|position| (position.log.partition.get(), position.committed));
+    assert_eq!(Vec::from_iter(positions), [(0, Some(Offset(5))), (1, None)]);
+}
