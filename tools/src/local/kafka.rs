@@ -16,6 +16,11 @@ const FOLDER: &str = "kafka-tls";
 /// The address of all nodes.
 const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
+/// Lines for librdkafka. By default it hashes keys with CRC32, so a key would be in one partition for it, and in another for
+/// Java, HTTP and the Rust client.
+pub(crate) const PARTITIONER: &str =
+    "# A key gets the same partition as with Java, HTTP and the Rust client.\npartitioner=murmur2_random\n";
+
 /// The section `kafka` of a node's configuration. With `has_tls`, clients need a password, because the
 /// nodes offer no encryption without a login.
 pub(super) fn section(host: Ipv4Addr, has_tls: bool) -> String {
@@ -36,7 +41,7 @@ pub(super) fn make_certificates(dir: &Path) -> Result<()> {
 pub(super) fn write_properties(dir: &Path, servers: &[String], has_tls: bool) -> Result<()> {
     let servers = servers.join(",");
     let mut text = format!(
-        "# Written by `tidelog up`: how Kafka clients reach this cluster.\nbootstrap.servers={servers}\n"
+        "# Written by `tidelog up`: how Kafka clients reach this cluster.\nbootstrap.servers={servers}\n{PARTITIONER}"
     );
     if has_tls {
         let ca = dir.join(FOLDER).join("ca.pem");

@@ -133,6 +133,8 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
     let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
     let value = |key: &str| properties.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     assert_eq!(value("security.protocol"), Some("SASL_SSL"));
+    // Regression: librdkafka 2.16.2 hashes keys with CRC32 by default, so Python and curl sent one key to two partitions.
+    assert_eq!(value("partitioner"), Some("murmur2_random"));
     assert!(std::fs::read(value("ssl.ca.location").unwrap()).unwrap().starts_with(b"-----BEGIN"));
     let mut stream = TcpStream::connect(value("bootstrap.servers").unwrap()).unwrap();
     // A request for the versions of all APIs, which needs no login.

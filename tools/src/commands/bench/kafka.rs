@@ -87,6 +87,8 @@ fn security(path: &Path) -> Result<Security> {
         .map_err(|problem| CliError::ClientProperties { path: path.to_owned(), problem })?;
     // As in Kafka's tools, the command line has the servers.
     properties.remove("bootstrap.servers");
+    // The benchmark names its partitions, and our own files have this key.
+    properties.remove("partitioner");
     let ignored = properties.remaining();
     if !ignored.is_empty() {
         warn(&format!("{}: the benchmark ignores {}", path.display(), ignored.join(", ")));

@@ -28,6 +28,7 @@ use super::bundle::{Bundle, FIRST_USERS, HOST_FILES, NODE_FILES};
 use crate::commands::certs::{self, read_authority, write_authority, write_pair};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
+use crate::local::PARTITIONER;
 use crate::master_keys;
 use crate::output::Output;
 use crate::profiles::{self, ADMIN_PORT, NATIVE_PORT, Profiles};
@@ -381,7 +382,9 @@ fn write_kafka_settings(dir: &Path, site: &Site, password: &str) -> Result<()> {
     );
     let ca = dir.join(KAFKA_CA).join("ca.pem");
     let ca = ca.display();
-    let plain = format!("{shared}sasl.username={ADMIN}\nsasl.password={password}\nssl.ca.location={ca}\n");
+    let plain = format!(
+        "{shared}{PARTITIONER}sasl.username={ADMIN}\nsasl.password={password}\nssl.ca.location={ca}\n"
+    );
     files::replace(&dir.join("kafka.properties"), &plain, Access::Owner)?;
     let java = format!(
         "{shared}sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \
