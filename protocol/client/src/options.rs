@@ -86,6 +86,8 @@ pub struct ProducerOptions {
     pub buffer_bytes: usize,
     /// Most records in the queue of one partition.
     pub queue_records: usize,
+    /// How often the producer looks for added partitions, from 100 ms to a day.
+    pub metadata_max_age: Duration,
 }
 
 impl Default for ProducerOptions {
@@ -101,6 +103,7 @@ impl Default for ProducerOptions {
             attempt_timeout: Duration::from_secs(5),
             buffer_bytes: 32 * limits::MIB,
             queue_records: 16 * 1024,
+            metadata_max_age: Duration::from_secs(10),
         }
     }
 }
@@ -130,6 +133,8 @@ impl ProducerOptions {
         )?;
         range("buffer_bytes", self.buffer_bytes, 64 * limits::KIB, 2048 * limits::MIB, "64 KiB to 2 GiB")?;
         range("queue_records", self.queue_records, 1, 1 << 24, "1 to 16777216")?;
+        let age_ms = usize::try_from(self.metadata_max_age.as_millis()).unwrap_or(usize::MAX);
+        range("metadata_max_age", age_ms, 100, 86_400_000, "100 to 86400000 ms")?;
         not_beyond("delivery_timeout", self.delivery_timeout, DELIVERY_MAX, "at most 30 minutes")?;
         not_beyond("attempt_timeout", self.attempt_timeout, WAIT_MAX, "at most a day")?;
         not_beyond("linger", self.linger, WAIT_MAX, "at most a day")

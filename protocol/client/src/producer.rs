@@ -4,6 +4,8 @@
 //!   without a key go to one partition until its batch is full, then to the next partition. The
 //!   producer skips partitions that are blocked, for example without a leader, unless all are
 //!   blocked.
+//! - The producer looks for added partitions after each [`ProducerOptions::metadata_max_age`]. Most keys then move to another
+//!   partition, as with Kafka's producers.
 //! - [`Producer::send`] returns when the record is queued. It waits while
 //!   [`ProducerOptions::buffer_bytes`] are queued or in flight. The returned [`Delivery`] tells the
 //!   result.
@@ -13,7 +15,7 @@
 //! The module `partition` sends and retries the batches.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -208,12 +210,25 @@ struct Shared {
     batch_bytes_max: Option<usize>,
     /// Current partition for records without a key.
     sticky: AtomicUsize,
-    partitions: usize,
-    summaries: Vec<Mutex<PartitionSummary>>,
-    /// When the oldest batch in flight of each partition was closed. `None` if no batch is in
-    /// flight.
-    under_way: Vec<Mutex<Option<Instant>>>,
+    /// By partition. It only grows.
+    progress: RwLock<Vec<Progress>>,
 }
+
+/// What the task of one partition reports.
+struct Progress {
+    summary: Mutex<PartitionSummary>,
+    /// When the oldest batch in flight was closed. `None` if no batch is in flight.
+    under_way: Mutex<Option<Instant>>,
+}
+
+/// The task of one partition, and its queue. The task ends when the queue is dropped and empty.
+struct Outlet {
+    queue: mpsc::Sender<Queued>,
+    task: JoinHandle<()>,
+}
+
+/// By partition. `None` once the producer is closed.
+type Outlets = RwLock<Option<Vec<Outlet>>>;
 
 impl Shared {
     /// The largest batch that the channel accepts.
@@ -230,28 +245,60 @@ impl Shared {
             && builder.build(None).is_ok_and(|batch| batch.into_bytes().len() <= self.accepted_bytes_max())
     }
 
+    fn progress(&self) -> RwLockReadGuard<'_, Vec<Progress>> {
+        self.progress.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn summary(&self, index: usize, change: impl FnOnce(&mut PartitionSummary)) {
-        if let Some(summary) = self.summaries.get(index) {
-            change(&mut summary.lock().unwrap_or_else(PoisonError::into_inner));
+        if let Some(progress) = self.progress().get(index) {
+            change(&mut progress.summary.lock().unwrap_or_else(PoisonError::into_inner));
         }
     }
 
     fn set_under_way(&self, index: usize, since: Option<Instant>) {
-        if let Some(known) = self.under_way.get(index) {
-            *known.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        if let Some(progress) = self.progress().get(index) {
+            *progress.under_way.lock().unwrap_or_else(PoisonError::into_inner) = since;
         }
     }
 
     fn is_held_up(&self, index: usize) -> bool {
-        let since =
-            self.under_way.get(index).map(|known| *known.lock().unwrap_or_else(PoisonError::into_inner));
-        since.flatten().is_some_and(|since| since.elapsed() > HELD_UP)
+        let all = self.progress();
+        let Some(progress) = all.get(index) else { return false };
+        let since = *progress.under_way.lock().unwrap_or_else(PoisonError::into_inner);
+        since.is_some_and(|since| since.elapsed() > HELD_UP)
+    }
+
+    /// Starts a task for each partition of the channel that has none in `outlets`.
+    fn add_partitions(self: &Arc<Self>, outlets: &mut Vec<Outlet>, info: &ChannelInfo) {
+        let mut progress = self.progress.write().unwrap_or_else(PoisonError::into_inner);
+        for (index, partition) in info.partitions.iter().enumerate().skip(outlets.len()) {
+            let number = partition.log.partition.get();
+            let summary = PartitionSummary { partition: number, ..PartitionSummary::default() };
+            progress.push(Progress { summary: Mutex::new(summary), under_way: Mutex::default() });
+            let (queue, queued) = mpsc::channel(self.options.queue_records);
+            let task = partition::Task::new(Arc::clone(self), index, partition.log, queued);
+            outlets.push(Outlet { queue, task: tokio::spawn(task.run()) });
+        }
+    }
+
+    /// Adds the new partitions of this `generation` of the channel, until the producer ends.
+    async fn follow_partitions(self: Arc<Self>, generation: Generation, outlets: Weak<Outlets>) {
+        loop {
+            tokio::time::sleep(self.options.metadata_max_age).await;
+            // After an error, the known partitions are the best guess. Their own requests report it.
+            let Ok(info) = self.client.channel(&self.channel).await else { continue };
+            let Some(outlets) = outlets.upgrade().filter(|_| info.generation <= generation) else { return };
+            let mut outlets = outlets.write().unwrap_or_else(PoisonError::into_inner);
+            if let Some(outlets) = outlets.as_mut().filter(|_| info.generation == generation) {
+                self.add_partitions(outlets, &info);
+            }
+        }
     }
 
     /// Directs records without a key to the next partition. Called when a batch of partition `from`
     /// was closed.
     fn move_on(&self, from: usize) {
-        let next = (from + 1) % self.partitions.max(1);
+        let next = (from + 1) % self.progress().len().max(1);
         // Another task may have changed the partition already.
         let _moved = self.sticky.compare_exchange(from, next, Ordering::Relaxed, Ordering::Relaxed);
     }
@@ -264,9 +311,16 @@ impl Shared {
 pub struct Producer {
     shared: Arc<Shared>,
     generation: Generation,
-    queues: Vec<mpsc::Sender<Queued>>,
+    outlets: Arc<Outlets>,
     buffer: Arc<Semaphore>,
-    tasks: Vec<JoinHandle<()>>,
+    /// Looks for added partitions.
+    follower: JoinHandle<()>,
+}
+
+impl Drop for Producer {
+    fn drop(&mut self) {
+        self.follower.abort();
+    }
 }
 
 impl std::fmt::Debug for Producer {
@@ -289,35 +343,32 @@ impl Producer {
         let batch_bytes_max = info.batch_bytes_max.and_then(|bytes| usize::try_from(bytes).ok());
         options.batch_bytes =
             options.batch_bytes.min(batch_bytes_max.unwrap_or_else(|| client.cluster.batch_bytes_max()));
-        let partitions = info.partitions.len();
-        if partitions == 0 {
+        if info.partitions.is_empty() {
             return Err(ClientError::UnknownPartition {
                 channel: info.name.clone(),
                 partition: 0,
                 partitions: 0,
             });
         }
-        let summary =
-            |number| Mutex::new(PartitionSummary { partition: number, ..PartitionSummary::default() });
         let shared = Arc::new(Shared {
             client,
             channel: info.name.clone(),
             batch_bytes_max,
             sticky: AtomicUsize::new(0),
-            partitions,
-            summaries: (0..).take(partitions).map(summary).collect(),
-            under_way: (0..partitions).map(|_| Mutex::default()).collect(),
+            progress: RwLock::default(),
             options,
         });
-        let (mut queues, mut tasks) = (Vec::with_capacity(partitions), Vec::with_capacity(partitions));
-        for (index, partition) in info.partitions.iter().enumerate() {
-            let (queue, queued) = mpsc::channel(shared.options.queue_records);
-            let task = partition::Task::new(shared.clone(), index, partition.log, queued);
-            tasks.push(tokio::spawn(task.run()));
-            queues.push(queue);
-        }
+        let mut outlets = Vec::new();
+        shared.add_partitions(&mut outlets, info);
+        let outlets = Arc::new(RwLock::new(Some(outlets)));
+        let following = Arc::clone(&shared).follow_partitions(info.generation, Arc::downgrade(&outlets));
+        let follower = tokio::spawn(Box::pin(following));
         let buffer = Arc::new(Semaphore::new(shared.options.buffer_bytes));
-        Ok(Self { shared, generation: info.generation, queues, buffer, tasks })
+        Ok(Self { shared, generation: info.generation, outlets, buffer, follower })
+    }
+
+    fn with_outlets<T>(&self, read: impl FnOnce(&[Outlet]) -> T) -> T {
+        read(self.outlets.read().unwrap_or_else(PoisonError::into_inner).as_deref().unwrap_or_default())
     }
 
     /// Generation of the channel.
@@ -335,13 +386,12 @@ impl Producer {
     pub async fn send(&self, record: NewRecord) -> Result<Delivery, ClientError> {
         // Check before queueing, so that a rejected record does not fail the ones after it.
         self.check(&record)?;
-        let index = self.route(&record)?;
+        let queue = self.with_outlets(|outlets| self.route(outlets, &record))?;
         let bytes = record.bytes();
         let wanted = (bytes + RECORD_OVERHEAD_BYTES).min(self.shared.options.buffer_bytes);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         let permit = self.buffer.clone().acquire_many_owned(wanted).await.map_err(|_| ClientError::Closed)?;
         let (outcome, delivery) = oneshot::channel();
-        let queue = self.queues.get(index).ok_or(ClientError::Closed)?;
         let queued = Queued::Record(QueuedRecord { record, bytes, permit, outcome });
         queue.send(queued).await.map_err(|_| ClientError::Closed)?;
         Ok(Delivery(delivery))
@@ -362,37 +412,44 @@ impl Producer {
         }
     }
 
-    fn route(&self, record: &NewRecord) -> Result<usize, ClientError> {
-        let count = u32::try_from(self.queues.len()).unwrap_or(u32::MAX);
+    /// The queue of the record's partition.
+    fn route(&self, outlets: &[Outlet], record: &NewRecord) -> Result<mpsc::Sender<Queued>, ClientError> {
+        let count = u32::try_from(outlets.len()).unwrap_or(u32::MAX);
         let chosen = match (record.partition, &record.key) {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_of(key, count).get(),
-            (None, None) => return Ok(self.sticky()),
+            (None, None) => u32::try_from(self.sticky(outlets)).unwrap_or(0),
         };
-        usize::try_from(chosen).ok().filter(|index| *index < self.queues.len()).ok_or_else(|| {
+        let outlet = usize::try_from(chosen).ok().and_then(|index| outlets.get(index));
+        outlet.map(|outlet| outlet.queue.clone()).ok_or_else(|| {
             let channel = self.shared.channel.clone();
             ClientError::UnknownPartition { channel, partition: chosen, partitions: count }
         })
     }
 
     /// Returns the partition for a record without a key.
-    fn sticky(&self) -> usize {
+    fn sticky(&self, outlets: &[Outlet]) -> usize {
         let sticky = self.shared.sticky.load(Ordering::Relaxed);
         let flows = |index: &usize| {
-            let has_space = self.queues.get(*index).is_some_and(|queue| queue.capacity() > 0);
+            let has_space = outlets.get(*index).is_some_and(|outlet| outlet.queue.capacity() > 0);
             has_space && !self.shared.is_held_up(*index)
         };
-        let found = (sticky..self.queues.len()).chain(0..sticky).find(flows).unwrap_or(sticky);
+        let found = (sticky..outlets.len()).chain(0..sticky).find(flows).unwrap_or(sticky);
         if found != sticky {
             self.shared.sticky.store(found, Ordering::Relaxed);
         }
         found
     }
 
+    fn queues(&self) -> Vec<mpsc::Sender<Queued>> {
+        self.with_outlets(|outlets| outlets.iter().map(|outlet| outlet.queue.clone()).collect())
+    }
+
     /// Waits until all queued records have succeeded or failed.
     pub async fn flush(&self) {
-        let mut ends = Vec::with_capacity(self.queues.len());
-        for queue in &self.queues {
+        let queues = self.queues();
+        let mut ends = Vec::with_capacity(queues.len());
+        for queue in queues {
             let (done, end) = oneshot::channel();
             if queue.send(Queued::Flush(done)).await.is_ok() {
                 ends.push(end);
@@ -407,16 +464,17 @@ impl Producer {
     /// Returns the statistics so far.
     #[must_use]
     pub fn summary(&self) -> ProducerSummary {
-        let read =
-            |summary: &Mutex<PartitionSummary>| *summary.lock().unwrap_or_else(PoisonError::into_inner);
-        ProducerSummary { partitions: self.shared.summaries.iter().map(read).collect() }
+        let read = |progress: &Progress| *progress.summary.lock().unwrap_or_else(PoisonError::into_inner);
+        ProducerSummary { partitions: self.shared.progress().iter().map(read).collect() }
     }
 
     /// Sends the queued records, waits for them, and returns the statistics. Returns at the latest
     /// after the delivery timeout.
-    pub async fn close(mut self) -> ProducerSummary {
-        self.queues.clear();
-        for task in &mut self.tasks {
+    pub async fn close(self) -> ProducerSummary {
+        let outlets = self.outlets.write().unwrap_or_else(PoisonError::into_inner).take();
+        // Drops all queues first, so that the tasks end at the same time.
+        let tasks: Vec<_> = outlets.into_iter().flatten().map(|outlet| outlet.task).collect();
+        for task in tasks {
             // If a task panicked, the deliveries of its records return an error.
             drop(task.await);
         }
@@ -470,7 +528,7 @@ mod tests {
         for _ in 0..4 {
             deliveries.push(producer.send(NewRecord::value("behind")).await.unwrap());
         }
-        let [queue] = producer.queues.as_slice() else { panic!("one partition") };
+        let queue = producer.queues().pop().unwrap();
         eventually_async("the queue is empty", async || queue.capacity() == queue.max_capacity()).await;
         cluster.with(|state| state.withheld.send_replace(false));
         for delivery in deliveries {
@@ -478,6 +536,28 @@ mod tests {
             assert_eq!(error.outcome(), Outcome::NotCommitted, "{error}");
         }
         assert_eq!(cluster.values(), ["first"]);
+    }
+
+    /// Regression test. A producer read the partitions only once. So after an operator had added some, it sent keys to other
+    /// partitions than all newer producers, for as long as it ran.
+    #[tokio::test]
+    async fn a_running_producer_uses_added_partitions() {
+        let cluster = FakeCluster::start().await;
+        let client = Client::new(cluster.profile.clone(), ClientOptions::default()).unwrap();
+        let metadata_max_age = Duration::from_millis(100);
+        let options = ProducerOptions { metadata_max_age, ..ProducerOptions::default() };
+        let producer = client.producer(CHANNEL, options).await.unwrap();
+        let mut keys = (0_u8..).map(|byte| vec![byte]);
+        let key = keys.find(|key| partition_of(key, 2).get() == 1).unwrap();
+        let record = NewRecord::keyed(key, "paid");
+        let first = producer.send(record.clone()).await.unwrap().delivered().await.unwrap();
+        assert_eq!(first.partition, 0);
+
+        cluster.with(|state| state.orphan = true);
+
+        eventually_async("the producer knows the partition", async || producer.queues().len() == 2).await;
+        let _held_up = producer.send(record).await.unwrap();
+        eventually_async("the key has moved", async || producer.shared.is_held_up(1)).await;
     }
 
     /// Regression test. The task of a producer ended with a batch in flight, and the client
