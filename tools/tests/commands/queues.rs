@@ -306,6 +306,7 @@ fn a_command_that_cannot_start_is_no_failure_but_a_timeout_is_and_kills_all_its_
     assert_eq!(worked(&cluster, &["--max", "1"], "cat"), "sooner");
     assert_eq!(number(&cluster.json(&["group", "describe", "jobs"]), "/delayed"), 1);
     let file = cluster.dir().join("later.txt");
+    #[expect(clippy::disallowed_methods, reason = "the command reads a real file")]
     std::fs::write(&file, "later\n").unwrap();
     let produce = ["produce", "dlq.jobs", "--delay", "1h", "--file", file.to_str().unwrap()];
     assert!(cluster.refused(1, &produce).contains("E3402"));
