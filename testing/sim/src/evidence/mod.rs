@@ -364,7 +364,7 @@ impl World {
             // The recovery of a log may need more space than the reserve has.
             let lacks_space = state.is_full && seen.contains("E1263");
             let names_file = |path: &PathBuf| seen.contains(path.to_string_lossy().as_ref());
-            let met_bad_block = seen.contains("E0103") && state.spoiled_files.iter().any(names_file);
+            let met_bad_block = seen.contains("cannot write") && state.spoiled_files.iter().any(names_file);
             let is_refused = state.refuses || lacks_space || met_bad_block;
             is_unknown || state.forgot.contains(&(group, replica)) || is_refused && !why.lost_state()
         });

@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::placement::{is_settled, plan};
+use tidelog_state::cluster::Want;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::NodeId;
 
 use crate::coverage::Seen;
@@ -87,6 +89,9 @@ impl World {
         let Some(node) = self.chance.pick(&nodes).filter(|_| is_at_rest) else { return Ok(()) };
         self.check_spread()?;
         let (zone, since) = (self.settings.zone_of(node), self.schedule.now());
+        if self.split_needs_zone(&catalogue, zone) {
+            return Ok(());
+        }
         self.trace.words(since, "lose_zone", &format!("{zone:?}"));
         self.coverage.note(Seen::LoseZone);
         if let Some(slowness) = self.settings.slowness {
@@ -98,6 +103,16 @@ impl World {
         }
         self.focused.outage = Some(Outage { zone, since, acknowledged: 0 });
         Ok(())
+    }
+
+    /// Whether a group that splits has no majority without `zone`. A child inherits the voters of a parent that was still being
+    /// spread over the zones. Its plan is empty, because it may change only after its first election.
+    fn split_needs_zone(&self, catalogue: &Catalogue, zone: Option<char>) -> bool {
+        catalogue.groups().filter(|(group, _)| catalogue.is_splitting(*group)).any(|(_, placement)| {
+            let voters = placement.wanted().filter(|(_, replica)| replica.want == Want::Voter);
+            let in_zone = voters.filter(|(_, replica)| self.settings.zone_of(replica.node) == zone);
+            in_zone.count() * 2 >= placement.voters()
+        })
     }
 
     /// Checks the voters that the leaders have. It takes the zones from the settings, not from the catalogue.
