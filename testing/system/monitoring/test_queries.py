@@ -1,4 +1,4 @@
-"""Checks the folder `packaging/monitoring/` with promtool, and with a real Prometheus that scrapes a cluster under load."""
+"""Checks `packaging/monitoring/` with promtool, and with a real Prometheus that scrapes a cluster under load."""
 
 import json
 import re
