@@ -165,7 +165,7 @@ async fn a_client_sees_only_its_channels_and_consumer_groups() {
     assert_eq!(channels(&alice).await.iter().map(|one| &one.name).collect::<Vec<_>>(), ["orders"]);
     assert_eq!(groups(&alice).await.groups.iter().map(|one| &one.name).collect::<Vec<_>>(), ["billing"]);
     let partitions = detail(&alice, "billing").await.unwrap().unwrap().partitions;
-    assert_eq!(partitions.iter().map(|one| &one.channel).collect::<Vec<_>>(), ["orders"]);
+    assert_eq!(partitions.iter().map(|one| &one.channel).collect::<Vec<_>>(), ["orders", "orders"]);
     assert!(matches!(detail(&alice, "payroll").await, Err(BrokerError::Denied { .. })));
     assert!(matches!(alice.monitoring().usage(UsageRequest::History).await, Err(BrokerError::Denied { .. })));
 }

@@ -236,7 +236,7 @@ async fn only_the_receipt_of_the_last_delivery_decides_about_a_job() {
 async fn a_channel_without_delays_refuses_a_job_for_later() {
     let shop = Shop::start().await;
     shop.served.set_user("mail", "secret", &[("write", "channel:orders")]).await;
-    let client = shop.served.client().logged_in("mail", "secret").await;
+    let client = shop.served.client().basic("mail", "secret");
     let append = async |time: u64| {
         let path = format!("/v1/channels/orders/raw?header=tidelog-deliver-at={time}");
         client.send("POST", &path, b"cancel").await
