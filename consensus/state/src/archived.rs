@@ -198,11 +198,20 @@ impl ArchivedState {
         end: Option<(Offset, Chain)>,
     ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
         let known = segments.first().and_then(|first| self.logs.get(&first.log));
-        let judge = |manifest: Option<&Manifest>| {
-            let is_discarded = manifest.is_some_and(|manifest| self.contradicts(manifest, end.is_some()));
-            if is_discarded { Inclusion::Skip } else { Inclusion::Take }
+        let judge = |manifest: Option<&Manifest>| match manifest {
+            Some(manifest) if self.contradicts(manifest, end.is_some()) => Inclusion::Skip,
+            Some(manifest) if self.proves(manifest) => Inclusion::Proven,
+            Some(_) | None => Inclusion::Take,
         };
         archive.history(segments, start, end, known.map(|known| (known.end, known.chain)), judge).await
+    }
+
+    /// Whether the checkpoint ends behind a segment, and has its leader epoch at its last offset.
+    fn proves(&self, Manifest { segment, last_epoch, .. }: &Manifest) -> bool {
+        let Some(epochs) = self.epochs.get(&segment.log) else { return false };
+        let ends_behind = epochs.last().is_some_and(|(_, end)| segment.end < *end);
+        let own = epochs.iter().rfind(|(_, from)| *from < segment.end).map(|(epoch, _)| epoch);
+        ends_behind && *last_epoch > LeaderEpoch::ZERO && own == Some(last_epoch)
     }
 
     /// Whether the log had a higher leader epoch at the last offset of a segment. For a backup, an epoch that began

@@ -23,7 +23,7 @@
 //! 0..100                                the nodes removed these records
 //!     40..140 --- 140..240              the next leader had 0..40 and 40..140
 //! ```
-//! Such a segment is judged like one before a gap. It counts only if the log needs it: it may be less compacted than the later ones.
+//! Such a segment counts only if the leader epochs prove it, and if the log needs it: it may be less compacted than the later ones.
 //! In a history, both the first offsets and the ends rise.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,9 @@ use crate::names::ArchivedSegment;
 /// Whether a segment belongs to a history, if no chain shows that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Inclusion {
-    /// The history has this segment.
+    /// The leader epochs prove that the history has this segment.
+    Proven,
+    /// Nothing contradicts it. That is enough before a gap. But a segment that overlaps would replace records of later ones.
     Take,
     /// The history lacks this segment, but may have older ones.
     Skip,
@@ -79,10 +81,12 @@ impl Archive {
                         Err(error) if error.is_loss() => None,
                         manifest => Some(manifest?),
                     };
+                    let overlaps = history.get(place + 1).is_some_and(|later| later.base < segment.end);
                     match judge(manifest.as_ref()) {
-                        Inclusion::Take if manifest.is_none() => continue,
-                        Inclusion::Take => {}
-                        Inclusion::Skip => {
+                        Inclusion::Proven => {}
+                        Inclusion::Take if !overlaps && manifest.is_none() => continue,
+                        Inclusion::Take if !overlaps => {}
+                        Inclusion::Take | Inclusion::Skip => {
                             segments.retain(|other| *other != segment);
                             continue 'rounds;
                         }
@@ -124,9 +128,22 @@ fn judge_by_epoch(log: &LogReader, manifest: Option<&Manifest>) -> Inclusion {
     match last_offset.and_then(|last| log.epoch_at(last)) {
         None => Inclusion::Stop,
         Some(_) if *last_epoch == LeaderEpoch::ZERO => Inclusion::Stop,
-        Some(epoch) if epoch == *last_epoch => Inclusion::Take,
+        Some(epoch) if epoch == *last_epoch => Inclusion::Proven,
         Some(_) => Inclusion::Skip,
     }
+}
+
+/// As [`history_up_to`], if that history cannot continue above `start` with a segment that overlaps. It needs no request.
+#[must_use]
+pub fn history_without_overlap(
+    segments: &[ArchivedSegment],
+    start: Offset,
+    end: (Offset, Chain),
+) -> Option<Vec<ArchivedSegment>> {
+    let reaching = reached(segments.to_vec());
+    let linked = back_from(&reaching, end);
+    let first = linked.first().map_or(end.0, |first| first.base);
+    (first <= start || overlapping(&reaching, first..end.0).is_none()).then_some(linked)
 }
 
 /// The first offset from which `history` has all records up to `until`. That is `until` if it lacks the record before.

@@ -47,7 +47,7 @@ pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
 pub use digest::Digest;
 pub use download::{download, salvage};
 pub use error::ArchiveError;
-pub use history::{Inclusion, complete_from, history_up_to};
+pub use history::{Inclusion, complete_from, history_up_to, history_without_overlap};
 pub use inventory::{Absent, PieceBytes, StoredLog};
 pub use keys::{KEY_FILES_AT_ONCE, ListedKeys};
 pub use manifest::{AppendTimes, Manifest, ManifestFault};

@@ -44,7 +44,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, complete_from};
+use tidelog_archive::{
+    Archive, ArchiveError, ArchivedSegment, Check, complete_from, history_without_overlap,
+};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_engine::storage::Storage;
@@ -316,6 +318,9 @@ impl Archiving {
         let Ok(chain) = reader.chain_at(local) else { return Ok(None) };
         let mut below = self.archived.below(reader.log(), local);
         below.retain(|segment| segment.end > log_start);
+        if let Some(linked) = history_without_overlap(&below, log_start, (local, chain)) {
+            return Ok(Some(linked));
+        }
         let mut history = self.archive.history_before(below, log_start, reader, (local, chain)).await?;
         let first = complete_from(&history, local);
         history.retain(|segment| segment.base >= first);

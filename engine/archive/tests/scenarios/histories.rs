@@ -5,11 +5,36 @@ use std::sync::Arc;
 use tidelog_archive::{Archive, ArchivedSegment, Inclusion, MemoryObjects, history_up_to};
 use tidelog_wire::ids::Offset;
 
-use crate::world::{ARCHIVE, LOG, Node, SMALL, downloaded, now};
+use crate::world::{ARCHIVE, LOG, Load, Node, SMALL, downloaded, now};
 
 fn upload_all(node: &Node, archive: &Archive) -> Vec<ArchivedSegment> {
     let files = node.sealed();
     files.iter().map(|file| now(node.upload(archive, file)).unwrap()).collect()
+}
+
+/// Regression: a segment of a discarded history covered a gap, and nothing contradicted it. A restore took its records, also
+/// in place of intact ones behind the gap.
+#[test]
+fn a_segment_that_overlaps_counts_only_with_a_proof() {
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
+    let longer = Load { segment_bytes: 10 << 10, ..SMALL };
+    let (mut ours, mut theirs) = (Node::empty(SMALL), Node::empty(longer));
+    ours.append(0..200, SMALL, 0);
+    theirs.append(0..200, longer, 100_000);
+    let other = upload_all(&theirs, &archive)[0];
+    let mut later = upload_all(&ours, &archive);
+    later.remove(0);
+    assert!(later[0].base < other.end);
+    let last = later.last().map(|last| (last.end, last.chain_end));
+    let history = |inclusion| {
+        let all = [&[other], &later[..]].concat();
+        now(archive.history(all, Offset::ZERO, last, None, move |_| inclusion)).unwrap()
+    };
+
+    assert_eq!(history(Inclusion::Take), later);
+    let proven = history(Inclusion::Proven);
+    assert_eq!(proven[0], other);
+    assert!(proven.is_sorted_by(|one, next| one.base < next.base && one.end < next.end), "{proven:?}");
 }
 
 /// The first leader's records from batch 30 on are lost in an unsafe recovery. The log then gets other

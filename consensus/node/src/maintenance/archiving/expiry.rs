@@ -121,12 +121,17 @@ impl Archiving {
         }
         if let Some(bytes) = limits.bytes {
             let mut sum = on_nodes;
+            let mut counted_from = end;
             for segment in old.iter().rev() {
                 if sum >= bytes {
                     kept = kept.max(Some((segment.end, Setting::RetentionBytes)));
                     break;
                 }
-                sum = sum.saturating_add(self.details(segment).await?.bytes);
+                // No record may count twice, so a segment that overlaps does not count.
+                if segment.end <= counted_from {
+                    sum = sum.saturating_add(self.details(segment).await?.bytes);
+                }
+                counted_from = segment.base;
             }
         }
         Ok(kept)
