@@ -511,7 +511,20 @@ impl SimNode {
     /// The raft log as the disk has it now. `None` if it does not exist or cannot be read.
     #[must_use]
     pub fn raft_log(&self) -> Option<Resolved> {
-        let disk = copy_of(&self.disk, false);
+        Self::raft_log_on(&copy_of(&self.disk, false))
+    }
+
+    /// Whether a power cut would leave the entries, the term and the vote of `group` as they are now.
+    #[must_use]
+    pub fn has_synced(&self, group: GroupId) -> bool {
+        let [now, after_cut] = [false, true].map(|cuts_power| {
+            let log = Self::raft_log_on(&copy_of(&self.disk, cuts_power))?.load(group).ok()?;
+            Some((log.span, log.hard_state.term, log.hard_state.vote))
+        });
+        now.is_some() && now == after_cut
+    }
+
+    fn raft_log_on(disk: &SimDisk) -> Option<Resolved> {
         let stored =
             SimLog::open(disk.storage(), &Path::new(DATA).join("raft"), SimLogOptions::default()).ok()?;
         Some(Resolved::new(Arc::new(stored), disk.storage(), Path::new(DATA)))

@@ -242,6 +242,10 @@ impl World {
         let (base, members) = (start.checkpoint.applied.index, &start.checkpoint.members);
         let raft_log = self.nodes.get(&node).and_then(SimNode::raft_log);
         self.record_replica(node, group, replica, base, members, raft_log.as_ref())?;
+        // The start of the node has synced what a killed process had written, also for a replica that starts only now.
+        if self.nodes.get(&node).is_some_and(|state| state.has_synced(group)) {
+            self.oracles.raft_logs.synced_groups(node, |synced| synced == group);
+        }
         if was_damaged {
             // The start of the node has synced its entries, and the repair has synced its own write.
             self.oracles.raft_logs.synced_groups(node, |synced| synced == group);
