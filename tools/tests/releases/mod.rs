@@ -112,11 +112,10 @@ fn agrees(found: &Value, expected: &Value) -> bool {
 }
 
 /// Since 0.3.0, `group describe` also lists the partitions in which a group without members has no commit.
-fn without_unread_partitions(mut printed: Value) -> Value {
+fn remove_unread_partitions(printed: &mut Value) {
     if let Some(Value::Array(partitions)) = printed.get_mut("partitions") {
         partitions.retain(|partition| partition.get("committed") != Some(&Value::Null));
     }
-    printed
 }
 
 /// Runs the command of each check, and compares what it prints. On a busy machine a node may answer late, so it
@@ -126,7 +125,11 @@ fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
         eventually(&format!("{command:?} prints {prints}"), || {
             let ended = output(cluster.command(&["--json"]).args(command));
             let objects = serde_json::Deserializer::from_slice(&ended.stdout).into_iter::<Value>();
-            let found = Value::Array(objects.map(Result::unwrap).map(without_unread_partitions).collect());
+            let mut objects: Vec<Value> = objects.map(Result::unwrap).collect();
+            if command.iter().take(2).eq(["group", "describe"]) {
+                objects.iter_mut().for_each(remove_unread_partitions);
+            }
+            let found = Value::Array(objects);
             if ended.status.success() && agrees(&found, prints) { Ok(()) } else { Err(found) }
         });
     }
