@@ -12,6 +12,7 @@
 //!   continues it if the raft log has an install mark. If the disk prevented it, it continues when
 //!   the replica restarts (`super::replicas::resuming`).
 //! - **Repair** (`repair`): the same for a replica that has all entries but has lost some segments.
+//! - **Descriptions** (`descriptions`): what an export does about a segment without a usable header or footer.
 //! - **Cleanup**: the staged files of a cancelled fetch are removed after a while.
 //!
 //! When the node ends, the fetches end first, so that no thread accesses the data directory
@@ -20,6 +21,7 @@
 //! Not here: manifests, staging, and the steps of the installation (`tidelog_consensus::snapshot`).
 
 pub(super) mod bandwidth;
+mod descriptions;
 pub(super) mod repair;
 mod space;
 mod splits;
@@ -54,6 +56,7 @@ use super::threads::inbox::Inbox;
 use crate::metrics::NodeMetrics;
 use crate::mutex::locked;
 use bandwidth::{Bandwidth, Limited};
+use descriptions::Descriptions;
 use transfers::Transfers;
 
 /// How long an export waits for a new checkpoint.
@@ -83,6 +86,7 @@ pub(super) struct SnapshotManager {
     wanted_exports: Mutex<WantedExports>,
     /// Groups whose files are being listed for an export.
     exporting: Mutex<BTreeSet<GroupId>>,
+    descriptions: Mutex<BTreeMap<GroupId, Descriptions>>,
     tasks: Mutex<Vec<oneshot::Receiver<()>>>,
 }
 
@@ -150,6 +154,7 @@ impl SnapshotManager {
             fetches: Mutex::new(fetches),
             wanted_exports: Mutex::default(),
             exporting: Mutex::default(),
+            descriptions: Mutex::default(),
             tasks: Mutex::default(),
         })
     }
@@ -198,6 +203,7 @@ impl SnapshotManager {
         locked(&self.tasks).retain_mut(is_running);
         self.remind(now);
         self.sweep(now);
+        self.ask_for_descriptions(now);
     }
 
     /// Ends old exports, because the disk is full.
@@ -468,13 +474,19 @@ impl SnapshotManager {
         // From now on, a trim cannot delete a file that is about to be listed.
         let pin = engine.pin_checkpoint(&checkpoint);
         let cluster = engine.identity().cluster;
-        let build = || build_manifest(engine.storage().as_ref(), engine.dir(), cluster, &checkpoint);
+        let borrowed = self.borrowed_descriptions(group);
+        let build =
+            || build_manifest(engine.storage().as_ref(), engine.dir(), cluster, &checkpoint, &borrowed);
         let mut examined = BTreeSet::new();
         let manifest = loop {
             match build() {
                 // Its frames may be whole, and only the header, the index or the footer damaged.
                 Err(SnapshotError::NotExportable { log, base, .. })
                     if examined.insert((log, base)) && engine.inspect_again(log, base) => {}
+                Err(error @ SnapshotError::NotExportable { log, base, .. }) => {
+                    self.want_description(group, log, base);
+                    return Err(error.into());
+                }
                 built => break built?,
             }
         };

@@ -9,6 +9,9 @@
 //! still keeps, and that nobody repairs. The next export lists the current files. So a node that has
 //! lost its staged files may have to continue with that one.
 //!
+//! A manifest describes each file by its header and footer. If two replicas have lost those of different segments, neither
+//! could export, and so neither could be repaired. So a manifest may use the description that another node has given.
+//!
 //! A node without an export also serves segments. The segment must match the request in log, base
 //! offset, length and the chain before it. So a follower does not depend on one peer. The follower
 //! verifies the content. A request never contains a path.
@@ -23,14 +26,16 @@ use bytes::Bytes;
 use tidelog_engine::log::compaction::{Compacted, ServedCopy};
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_engine::segment;
+use tidelog_engine::segment::digest::Digest;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage};
-use tidelog_wire::ids::{ClusterId, GroupId, LogId, NodeId, Offset, RaftIndex};
+use tidelog_wire::fields::Field;
+use tidelog_wire::ids::{Chain, ClusterId, GroupId, LogId, NodeId, Offset, RaftIndex};
 
 use super::error::SnapshotError;
 use super::manifest::{LogFiles, Manifest, SegmentFile, digest};
 use super::request::{SnapshotPart, SnapshotRequest};
 use super::staging::{Staging, log_dir, place};
-use super::verify::{Owner, check_ends, header};
+use super::verify::{Owner, check_ends, describe, header};
 use crate::core::{MANIFEST_BYTES_MAX, SnapshotMetadata};
 use crate::transport::{BulkObject, BulkSource, ServeError};
 
@@ -48,6 +53,9 @@ const BYTES_MAX: u64 = 1 << 42;
 /// fetches and asks another node. So a leader whose only whole copy is on a follower that lags can help
 /// this follower, which then repairs the leader.
 ///
+/// `borrowed` has descriptions of segments from other nodes. One counts only for a file whose own header or footer is
+/// unusable, and only if it ends at the same offset with the same chain.
+///
 /// # Errors
 /// [`SnapshotError::NotExportable`] if a file does not match the checkpoint; [`SnapshotError::Io`].
 pub fn build_manifest(
@@ -55,10 +63,11 @@ pub fn build_manifest(
     data_dir: &Path,
     cluster: ClusterId,
     checkpoint: &Checkpoint,
+    borrowed: &[(LogId, SegmentFile)],
 ) -> Result<Manifest, SnapshotError> {
     let mut logs = Vec::new();
     for log in &checkpoint.logs {
-        let files = list_files(storage, data_dir, cluster, log)?;
+        let files = list_files(storage, data_dir, cluster, log, borrowed)?;
         if !files.is_empty() {
             logs.push(LogFiles { log: log.log, files });
         }
@@ -78,6 +87,7 @@ fn list_files(
     data_dir: &Path,
     cluster: ClusterId,
     log: &LogCheckpoint,
+    borrowed: &[(LogId, SegmentFile)],
 ) -> Result<Vec<SegmentFile>, SnapshotError> {
     let state = &log.state;
     let has_active = state.active_position.get() > 0;
@@ -93,6 +103,7 @@ fn list_files(
         .collect();
     let mut files: Vec<SegmentFile> = Vec::new();
     let owner = Owner { cluster, log: log.log };
+    let mut unusable = None;
     // From the newest to the oldest: each file tells where the one before it ends.
     let (mut end, mut chain_end) = (state.end, state.chain);
     for base in bases.into_iter().rev() {
@@ -100,18 +111,27 @@ fn list_files(
         if !needed {
             break;
         }
-        let refuse = |found: String| SnapshotError::NotExportable { log: log.log, base, found };
-        let file =
-            open(storage, &place(data_dir, log.log, base)).map_err(|error| refuse(error.to_string()))?;
-        let length = file.len().map_err(|error| refuse(error.to_string()))?;
-        let found = header(&*file).ok_or_else(|| refuse("its header is invalid".to_owned()))?;
-        let (chain_start, digest) = (found.chain_start, found.digest);
-        let sealed = !(has_active && base == state.active_base);
-        let length = if sealed { length } else { state.active_position.get() };
-        let listed = SegmentFile { base, end, length, chain_start, chain_end, sealed, digest };
-        check_ends(&*file, owner, &listed).map_err(|found| refuse(found.to_string()))?;
+        let is_active = has_active && base == state.active_base;
+        let active_length = is_active.then_some(state.active_position.get());
+        let slot = Slot { base, end, chain_end, active_length };
+        let listed = match slot.describe_own(storage, data_dir, owner) {
+            Ok(listed) => listed,
+            Err(found) => {
+                let refusal = SnapshotError::NotExportable { log: log.log, base, found };
+                let mut of_log = borrowed.iter().filter(|(of, _)| *of == log.log);
+                let Some(listed) = of_log.find_map(|(_, file)| slot.adopt(file)) else {
+                    return Err(refusal);
+                };
+                unusable = Some(refusal);
+                listed
+            }
+        };
         files.push(listed);
-        (end, chain_end) = (base, chain_start);
+        (end, chain_end) = (base, listed.chain_start);
+    }
+    // Compaction may have removed a tombstone here, while the other node's segment still has the deleted value.
+    if let Some(refusal) = unusable.filter(|_| files.iter().any(|file| file.digest.is_some())) {
+        return Err(refusal);
     }
     if end > state.start && !files.is_empty() || files.is_empty() {
         let found = format!("the segments before it, from offset {}, are missing", state.start);
@@ -119,6 +139,46 @@ fn list_files(
     }
     files.reverse();
     Ok(files)
+}
+
+/// What the checkpoint and the later segments say about a segment.
+struct Slot {
+    base: Offset,
+    end: Offset,
+    chain_end: Chain,
+    /// The bytes that the checkpoint covers, if the segment is the active one.
+    active_length: Option<u64>,
+}
+
+impl Slot {
+    /// Describes this node's file. An error says what is wrong with it.
+    fn describe_own(
+        &self,
+        storage: &dyn Storage,
+        data_dir: &Path,
+        owner: Owner,
+    ) -> Result<SegmentFile, String> {
+        let path = place(data_dir, owner.log, self.base);
+        let file = open(storage, &path).map_err(|error| error.to_string())?;
+        let length = file.len().map_err(|error| error.to_string())?;
+        let found = header(&*file).ok_or("its header is invalid")?;
+        let listed = self.filled(length, found.chain_start, found.digest);
+        check_ends(&*file, owner, &listed).map_err(|found| found.to_string())?;
+        Ok(listed)
+    }
+
+    /// Takes the description of another node, if that node's segment has the same records.
+    fn adopt(&self, other: &SegmentFile) -> Option<SegmentFile> {
+        let listed = self.filled(other.length, other.chain_start, other.digest);
+        let fits = if listed.sealed { listed == *other } else { other.base == self.base };
+        (fits && other.digest.is_none()).then_some(listed)
+    }
+
+    fn filled(&self, sealed_length: u64, chain_start: Chain, digest: Option<Digest>) -> SegmentFile {
+        let Self { base, end, chain_end, active_length } = *self;
+        let length = active_length.unwrap_or(sealed_length);
+        SegmentFile { base, end, length, chain_start, chain_end, sealed: active_length.is_none(), digest }
+    }
 }
 
 fn open(storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -268,6 +328,13 @@ impl BulkSource for Exports {
                 return Ok(Box::new(Whole(newest)));
             }
             (SnapshotPart::File { log, file }, _) => (log, file),
+            (SnapshotPart::Description { log, base }, _) => {
+                let file = open(&*self.storage, &place(&self.data_dir, log, base)).ok();
+                let described = file.and_then(|file| describe(&*file, log));
+                let described =
+                    described.ok_or_else(|| unavailable("the segment has no valid header here"))?;
+                return Ok(Box::new(Whole(described.to_bytes())));
+            }
             (SnapshotPart::Copy { .. }, _) => {
                 return Err(unavailable("the segment is not sealed here").into());
             }

@@ -5,9 +5,9 @@
 //! |  0 |    2 | `format` | 1; every other value is refused                          |
 //! |  2 |    8 | `group`  | the group                                                |
 //! | 10 |    8 | `digest` | of the requested manifest; for the newest manifest, the lowest entry that it must contain |
-//! | 18 |    1 | `kind`   | 1 manifest, 2 segment file, 3 newest manifest, 4 copy for a merge |
-//! | 19 |   12 | `log`    | generation (8) and partition (4); only for a segment file or a copy |
-//! | 31 |   56 | `file`   | the file as in the manifest; only for a segment file. A copy has an offset (8) instead |
+//! | 18 |    1 | `kind`   | 1 manifest, 2 segment file, 3 newest manifest, 4 copy for a merge, 5 description of a segment |
+//! | 19 |   12 | `log`    | generation (8) and partition (4); only for kinds 2, 4 and 5 |
+//! | 31 |   56 | `file`   | the file as in the manifest; only for a segment file. Kinds 4 and 5 have an offset (8) instead |
 //!
 //! Little-endian. A request describes the whole file, so a node that never had the
 //! manifest can check whether it has the same file. It serves only the described bytes. A request
@@ -48,6 +48,8 @@ encode_enum! {
         3 = Newest,
         /// The sealed segment that contains the offset `at`, as the node has it, also with damage. Needs no manifest.
         4 = Copy { log: LogId, at: Offset },
+        /// What header and footer say about the segment that begins at `base`, as a [`SegmentFile`]. Needs no manifest.
+        5 = Description { log: LogId, base: Offset },
     }
 }
 

@@ -13,7 +13,7 @@ use tidelog_engine::segment::LogTag;
 use tidelog_engine::segment::footer::{FOOTER_BYTES, Footer, FooterFault};
 use tidelog_engine::segment::header::{HeaderFault, SEGMENT_HEADER_BYTES, SegmentHeader};
 use tidelog_engine::storage::{File, Position};
-use tidelog_wire::ids::{ClusterId, LogId};
+use tidelog_wire::ids::{ClusterId, LogId, Offset};
 use tidelog_wire::lengths::wide;
 
 use super::error::SnapshotError;
@@ -109,6 +109,32 @@ pub(super) fn header(file: &dyn File) -> Option<SegmentHeader> {
     SegmentHeader::decode(&bytes).ok()
 }
 
+/// What header and footer of a segment say. Without a valid footer it is not `sealed`, and only its beginning is described.
+pub(super) fn describe(file: &dyn File, log: LogId) -> Option<SegmentFile> {
+    let header = header(file).filter(|header| header.log == log)?;
+    let length = file.len().ok()?;
+    let beginning = SegmentFile {
+        base: header.base,
+        end: header.base,
+        length,
+        chain_start: header.chain_start,
+        chain_end: header.chain_start,
+        sealed: false,
+        digest: header.digest,
+    };
+    let Ok(footer) = footer(file, Owner { cluster: header.cluster, log }, length) else {
+        return Some(beginning);
+    };
+    let end = Offset(footer.last_offset.get().checked_add(1)?);
+    Some(SegmentFile { end, chain_end: footer.chain_end, sealed: true, ..beginning })
+}
+
+fn footer(file: &dyn File, owner: Owner, length: u64) -> Result<Footer, Mismatch> {
+    let at = length.saturating_sub(wide(FOOTER_BYTES));
+    let tag = LogTag::of(owner.cluster, owner.log);
+    Ok(Footer::decode(&read(file, at, FOOTER_BYTES)?, length, tag)?)
+}
+
 fn check_header(file: &dyn File, owner: Owner, expected: &SegmentFile) -> Result<(), Mismatch> {
     let header = SegmentHeader::decode(&read(file, 0, SEGMENT_HEADER_BYTES)?)?;
     let fits = header.cluster == owner.cluster
@@ -121,9 +147,7 @@ fn check_header(file: &dyn File, owner: Owner, expected: &SegmentFile) -> Result
 
 /// Checks footer and index.
 fn check_footer(file: &dyn File, owner: Owner, expected: &SegmentFile) -> Result<(), Mismatch> {
-    let at = expected.length.saturating_sub(wide(FOOTER_BYTES));
-    let tag = LogTag::of(owner.cluster, owner.log);
-    let footer = Footer::decode(&read(file, at, FOOTER_BYTES)?, expected.length, tag)?;
+    let footer = footer(file, owner, expected.length)?;
     let index_at = footer.index_position.get();
     let index_bytes = expected.length.saturating_sub(index_at);
     let index_bytes = usize::try_from(index_bytes.min(INDEX_BYTES_MAX)).unwrap_or(0);

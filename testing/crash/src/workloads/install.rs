@@ -38,7 +38,7 @@ pub(super) fn fetch_and_mark(
         .open(&disk.storage(), &Guarantee::default())?;
     source.entries(&mut theirs, to, &|_| ())?;
     let checkpoint = source.checkpoint(&mut theirs, &|_| ())?;
-    let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint)
+    let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint, &[])
         .map_err(Broken::by("create a manifest"))?;
     let exports = Exports::new(disk.storage(), data());
     let offered = exports

@@ -71,6 +71,48 @@ fn a_bad_sector_is_repaired_after_a_client_has_met_it() {
     });
 }
 
+/// Regression: each replica had lost the first block of another segment. None could list its files in a manifest, so none was
+/// repaired, although two replicas had each segment.
+#[test]
+fn replicas_that_lost_the_headers_of_different_segments_repair_each_other() {
+    without_scrubs().play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        let reader = cluster.node(0).reader(log).unwrap();
+        let mut bases = Vec::new();
+        let mut base = Offset::ZERO;
+        for _ in 0..3 {
+            cluster.append(group, log, 5).await;
+            let end = Command::Log { log, command: LogCommand::EndSegment { base } };
+            cluster.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
+            bases.push(base);
+            cluster.pause(Duration::from_secs(1)).await;
+            base = reader.end();
+        }
+        for _ in 0..RECORDS {
+            cluster.append(group, log, 6).await;
+        }
+        cluster.pause(Duration::from_secs(40)).await;
+        let values = cluster.read_values(0, log).await;
+
+        let segments: Vec<_> = bases.iter().map(|base| reader.segment_path(*base)).collect();
+        let whole: Vec<_> = segments.iter().map(|segment| content(cluster, 0, segment)).collect();
+        for ((node, segment), base) in (0..).zip(&segments).zip(&bases) {
+            disk(cluster, node).spoil(segment, 0..1).unwrap();
+            assert!(cluster.node(node).reader(log).unwrap().read(*base, 1).is_err());
+        }
+
+        for ((node, segment), whole) in (0..).zip(&segments).zip(&whole) {
+            cluster
+                .wait("the segment is as before", |cluster| content(cluster, node, segment) == *whole)
+                .await;
+        }
+        cluster.verdict(0, &[]).await;
+        for node in 0..3 {
+            assert_eq!(cluster.read_values(node, log).await, values);
+        }
+    });
+}
+
 /// Regression: consumers stopped at a bad sector of the leader for as long as its repair took.
 #[test]
 fn an_intact_replica_leads_until_the_repair_is_done() {

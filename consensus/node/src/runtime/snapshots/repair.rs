@@ -190,7 +190,7 @@ async fn newest_of(
     at_least: RaftIndex,
 ) -> Result<FetchSnapshot, ReplicaError> {
     let request = SnapshotRequest { group, digest: at_least.get(), part: SnapshotPart::Newest }.encode();
-    let bytes = fetch_manifest(transport, from, request).await?;
+    let bytes = fetch_whole(transport, from, request).await?;
     let unusable = |fault| SnapshotError::Manifest { group, digest: digest(&bytes), fault };
     let manifest = Manifest::decode(&bytes).map_err(unusable)?;
     if manifest.group != group || manifest.snapshot.index < at_least {
@@ -201,7 +201,8 @@ async fn newest_of(
     Ok(FetchSnapshot { group, from, snapshot, digest, manifest_bytes })
 }
 
-async fn fetch_manifest(
+/// Fetches an object that is at most as long as a manifest.
+pub(super) async fn fetch_whole(
     transport: &dyn Network,
     from: NodeId,
     request: Bytes,

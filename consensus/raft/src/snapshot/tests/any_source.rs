@@ -164,7 +164,7 @@ fn a_damaged_leader_sends_a_snapshot_to_the_follower_with_the_only_whole_copy() 
     let mut checkpoint = leader.manifest.checkpoint().unwrap();
     checkpoint.logs[0].damage = vec![Offset(3)..Offset(6)];
     let storage = Arc::clone(&leader.site.storage);
-    let manifest = build_manifest(&*storage, &leader.site.dir, CLUSTER, &checkpoint).unwrap();
+    let manifest = build_manifest(&*storage, &leader.site.dir, CLUSTER, &checkpoint, &[]).unwrap();
     assert_eq!(manifest, leader.manifest, "damage of one disk is not part of a snapshot");
     let staged = leader.fetch(&follower).unwrap();
     assert!(staged.reused.contains(&(log(0), Offset(0))), "{:?}", staged.reused);

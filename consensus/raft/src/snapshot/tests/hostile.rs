@@ -158,8 +158,32 @@ fn a_checkpoint_with_missing_segments_is_not_exported() {
     site.append(0, 60);
     let checkpoint = site.checkpoint(super::site::entry(61, 1), super::site::entry(61, 1));
     site.storage.remove(&site.dir.join("logs/7/0/00000000000000000000.seg")).unwrap();
-    let error = build_manifest(&*site.storage, &site.dir, super::site::CLUSTER, &checkpoint).unwrap_err();
+    let error =
+        build_manifest(&*site.storage, &site.dir, super::site::CLUSTER, &checkpoint, &[]).unwrap_err();
     assert!(matches!(error, SnapshotError::NotExportable { .. }), "{error}");
+}
+
+#[test]
+fn a_borrowed_description_counts_only_for_the_same_uncompacted_records() {
+    let mut site = Site::format(0);
+    site.create_logs(2);
+    site.append(0, 60);
+    let checkpoint = site.checkpoint(super::site::entry(61, 1), super::site::entry(61, 1));
+    let build = |borrowed: &[_]| {
+        build_manifest(&*site.storage, &site.dir, super::site::CLUSTER, &checkpoint, borrowed).ok()
+    };
+    let whole = build(&[]).unwrap();
+    let (log, file) = whole.files().next().unwrap();
+    let path = site.dir.join("logs/7/0/00000000000000000000.seg");
+    let segment = site.storage.open(&path, OpenMode::ReadWrite).unwrap();
+    segment.write_at(Position(0), &[&[0; 16]]).unwrap();
+
+    assert_eq!(build(&[]), None);
+    assert_eq!(build(&[(log, file)]), Some(whole));
+    let other_history = SegmentFile { chain_end: file.chain_start, ..file };
+    assert_eq!(build(&[(log, other_history)]), None);
+    let digest = Some(tidelog_engine::segment::digest::Digest::default());
+    assert_eq!(build(&[(log, SegmentFile { digest, ..file })]), None);
 }
 
 #[test]

@@ -193,7 +193,7 @@ impl Leader {
         site.append(0, 60);
         site.writers[1].set_log_start(Offset(100)).unwrap();
         let checkpoint = site.checkpoint(entry(61, 3), entry(80, 3));
-        let manifest = build_manifest(&*site.storage, &site.dir, CLUSTER, &checkpoint).unwrap();
+        let manifest = build_manifest(&*site.storage, &site.dir, CLUSTER, &checkpoint, &[]).unwrap();
         site.append(60, 80);
         let exports = Exports::new(Arc::clone(&site.storage), &site.dir);
         let pinned = site.engine().pin(manifest.files().map(|(log, file)| (log, file.base)).collect());

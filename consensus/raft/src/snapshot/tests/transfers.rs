@@ -34,7 +34,8 @@ fn two_replicas_create_the_same_manifest() {
     other.writers[1].set_log_start(Offset(100)).unwrap();
     let applied = leader.manifest.snapshot;
     let checkpoint = other.checkpoint(applied, applied);
-    let manifest = build_manifest(&*other.storage, &other.dir, super::site::CLUSTER, &checkpoint).unwrap();
+    let manifest =
+        build_manifest(&*other.storage, &other.dir, super::site::CLUSTER, &checkpoint, &[]).unwrap();
     assert_eq!(digest(&manifest.encode()), leader.metadata.digest);
 }
 
@@ -309,7 +310,8 @@ fn a_newer_snapshot_continues_with_the_staged_files_of_the_older_one() {
     let first = leader.fetch(&follower).unwrap();
     let checkpoint = leader.site.checkpoint(super::site::entry(81, 3), super::site::entry(81, 3));
     let manifest =
-        build_manifest(&*leader.site.storage, &leader.site.dir, super::site::CLUSTER, &checkpoint).unwrap();
+        build_manifest(&*leader.site.storage, &leader.site.dir, super::site::CLUSTER, &checkpoint, &[])
+            .unwrap();
     let exported = leader.exports.offer(manifest, std::sync::Arc::new(())).unwrap();
     leader.metadata.digest = exported.digest;
     leader.metadata.manifest_bytes = exported.manifest_bytes;
