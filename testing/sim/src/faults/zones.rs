@@ -14,7 +14,7 @@ use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::placement::{is_settled, plan};
 use tidelog_state::cluster::Want;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::NodeId;
+use tidelog_wire::ids::{GroupId, NodeId};
 
 use crate::coverage::Seen;
 use crate::environment::processes::Slowness;
@@ -87,7 +87,7 @@ impl World {
             && catalogue.groups().all(|(_, placement)| is_settled(placement))
             && plan(&catalogue, &alive).is_empty();
         let Some(node) = self.chance.pick(&nodes).filter(|_| is_at_rest) else { return Ok(()) };
-        self.check_spread()?;
+        self.check_spread_of(|group| !catalogue.is_splitting(group))?;
         let (zone, since) = (self.settings.zone_of(node), self.schedule.now());
         if self.split_needs_zone(&catalogue, zone) {
             return Ok(());
@@ -117,10 +117,16 @@ impl World {
 
     /// Checks the voters that the leaders have. It takes the zones from the settings, not from the catalogue.
     pub(crate) fn check_spread(&self) -> Result<(), Violation> {
+        self.check_spread_of(|_| true)
+    }
+
+    /// The same for some groups. The voters of a group that splits may not move yet, so the end of the run checks them.
+    fn check_spread_of(&self, is_checked: impl Fn(GroupId) -> bool) -> Result<(), Violation> {
         let Some(catalogue) = self.newest_catalogue() else { return Ok(()) };
         let active = catalogue.members().filter(|(_, member)| member.takes_part());
         let nodes: Vec<_> = active.map(|(node, _)| self.settings.zone_of(node)).collect();
-        for (_, status) in catalogue.groups().filter_map(|(group, _)| self.leader(group)) {
+        let groups = catalogue.groups().map(|(group, _)| group).filter(|group| is_checked(*group));
+        for (_, status) in groups.filter_map(|group| self.leader(group)) {
             let voters = status.members.voters.iter().filter_map(|voter| status.members.node_of(*voter));
             let voters: Vec<_> = voters.map(|node| self.settings.zone_of(node)).collect();
             zone_spread::check(status.group, &voters, &nodes)?;
