@@ -142,6 +142,15 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
     }
 }
 
+/// The nodes on which an answer of `cluster recover` tells the operator to run the command next.
+fn nodes_with_more(answer: &Value) -> Vec<u64> {
+    let groups = answer["groups"].as_array().into_iter().flatten();
+    let named: Vec<u64> = groups.filter_map(|group| group["longer_on"].as_u64()).collect();
+    let is_named =
+        |node: &u64| named.contains(node) || failed_with(answer, &format!("data directory of node {node}"));
+    (0..3).filter(is_named).collect()
+}
+
 /// Two nodes acknowledge records while the third is down, and then entries in both raft logs are damaged.
 /// The command ignored their halted replicas, and continued on the node without the records.
 #[test]
@@ -182,11 +191,20 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
         cluster.kill(node);
         let data = data(node);
         let accept = ["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--accept-loss", "--yes"];
-        cluster.wait_for(&accept, what, condition);
+        let answer = cluster.wait_for(&accept, what, condition);
         start_all();
+        answer
     };
     recover(0, "another node has more", |answer| failed_with(answer, "E3266"));
-    recover(1, "it continues here", |answer| answer.get("accepted") == Some(&Value::Bool(true)));
+    // The damaged write of a raft log may also hold entries of other groups. So either node can have more of those.
+    let mut pending = vec![1];
+    while let Some(node) = pending.pop() {
+        let answer = recover(node, "it continues here or on the other node", |answer| {
+            answer["accepted"] == true || failed_with(answer, "E3266")
+        });
+        pending = nodes_with_more(&answer);
+        assert!(!pending.contains(&node), "{answer}");
+    }
 
     cluster.up();
     cluster.send("flights", after);
