@@ -67,10 +67,8 @@ pub enum VotesError {
          then restart the node"
     )]
     Io { path: PathBuf, action: &'static str, source: io::Error },
-    /// The disk has no space for the pair of a new group. The same votes may be recorded again.
-    #[error(
-        "E1135 {path}: the disk is full: {source}; the vote of a new group waits: free space on the disk"
-    )]
+    /// The disk has no space for the pair of a new group, or it copies on write and has none for any vote. The same votes may be recorded again.
+    #[error("E1135 {path}: the disk is full: {source}; a vote waits: free space on the disk")]
     DiskFull { path: PathBuf, source: io::Error },
     /// The file is full.
     #[error("E1111 {path}: cannot add group {group}: a node can have at most {GROUPS_MAX} groups")]
@@ -249,7 +247,7 @@ impl Votes {
         let first = position_of(pair.number);
         let position = if pair.second { second_slot(first) } else { first };
         let slot = pair.newest.encode(position);
-        self.file.write_at(position, &[&slot, &BEHIND_SLOT]).map_err(self.io("write a vote"))
+        self.file.write_at(position, &[&slot, &BEHIND_SLOT]).map_err(self.write_error("write a vote"))
     }
 
     fn found(&mut self, found: &mut VotesFound, pair: Pair) {
@@ -299,15 +297,17 @@ impl Votes {
                 Pair { number: self.new_pair(vote.group)?, newest: Slot { sequence: 1, vote }, second: false }
             }
         };
-        self.fenced = true;
-        self.write(&pair)?;
-        self.fenced = false;
+        let written = self.write(&pair);
+        // A write without space changes at most the older slot, and the next attempt writes that again.
+        self.fenced = matches!(written, Err(VotesError::Io { .. }));
+        written?;
+        self.next_pair = self.next_pair.max(pair.number + 1);
         self.pairs.insert(vote.group, pair);
         Ok(true)
     }
 
     /// Number of a free pair. Extends the file if necessary.
-    fn new_pair(&mut self, group: GroupId) -> Result<u64, VotesError> {
+    fn new_pair(&self, group: GroupId) -> Result<u64, VotesError> {
         let number = self.next_pair;
         if number >= GROUPS_MAX {
             return Err(VotesError::TooManyGroups { path: self.path.clone(), group });
@@ -315,15 +315,20 @@ impl Votes {
         let end = position_of(number + 1);
         if self.file.len().map_err(self.io("read the length of the votes file"))? < end.get() {
             let grow = GROW_PAIRS * PAIR;
-            self.file.prefill(position_of(number), grow).map_err(|source| {
-                if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
-                    return VotesError::DiskFull { path: self.path.clone(), source };
-                }
-                self.io("grow the votes file")(source)
-            })?;
+            self.file.prefill(position_of(number), grow).map_err(self.write_error("grow the votes file"))?;
         }
-        self.next_pair = number + 1;
         Ok(number)
+    }
+
+    fn write_error(&self, action: &'static str) -> impl FnOnce(io::Error) -> VotesError {
+        let path = self.path.clone();
+        move |source| {
+            if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                VotesError::DiskFull { path, source }
+            } else {
+                VotesError::Io { path, action, source }
+            }
+        }
     }
 
     fn io(&self, action: &'static str) -> impl FnOnce(io::Error) -> VotesError {

@@ -241,3 +241,23 @@ fn format_1_votes_bytes_never_change() {
     assert!(bytes[2048..].iter().all(|byte| *byte == 0));
     assert_eq!(used, golden);
 }
+
+/// Regression: on a full disk that copies on write, an election ended the process, and so did each restart.
+#[test]
+fn a_vote_that_finds_a_disk_full_which_copies_on_write_is_recorded_later() {
+    let disk = new_disk();
+    let (mut votes, _) = open(&disk);
+    votes.record(&[vote(1, 1, 1)]).unwrap();
+    disk.set_copy_on_write(true);
+    disk.set_free_bytes(0);
+    for waiting in [vote(1, 2, 1), vote(2, 1, 1)] {
+        let refused = votes.record(&[waiting]);
+        assert!(matches!(refused, Err(VotesError::DiskFull { .. })), "{refused:?}");
+    }
+
+    disk.set_free_bytes(1 << 20);
+    votes.record(&[vote(1, 2, 1), vote(2, 1, 1)]).unwrap();
+    disk.crash(Crash::LoseUnsynced);
+    let (_, found) = open(&disk);
+    assert_eq!(Vec::from_iter(found.votes.into_values()), [vote(1, 2, 1), vote(2, 1, 1)]);
+}

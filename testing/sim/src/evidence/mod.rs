@@ -365,8 +365,8 @@ impl World {
         let expected = self.nodes.get(&node).is_some_and(|state| {
             // Without its raft log, a node may not know which replica it had.
             let is_unknown = state.has_lost && replica == ReplicaId::ZERO;
-            // The recovery of a log may need more space than the reserve has.
-            let lacks_space = state.is_full && seen.contains("E1263");
+            // The recovery of a log, or the installation of a snapshot, may need more space than the reserve has.
+            let lacks_space = state.is_full && (seen.contains("E1263") || seen.contains("E1238"));
             let names_file = |path: &PathBuf| seen.contains(path.to_string_lossy().as_ref());
             let met_bad_block = seen.contains("cannot write") && state.spoiled_files.iter().any(names_file);
             let is_refused = state.refuses || lacks_space || met_bad_block;

@@ -185,6 +185,10 @@ impl Writer {
                 if !is_retry {
                     tracing::error!("{error}");
                 }
+                // Elections need votes, so the next attempt may use the space of the disk reserve.
+                if self.segments.as_ref().is_some_and(|(_, engine)| engine.release_reserve()) {
+                    tracing::warn!("released the disk reserve for a vote");
+                }
                 self.refused = Some(Batch { writes: Vec::new(), sync: false, ..batch });
                 return NextStep::Within(FULL_PAUSE);
             }
