@@ -111,7 +111,7 @@ def debian(cargo_deb, stage, out, version, environment):
     )
     changelog = stage / "share/doc/tidelog/changelog.Debian.gz"
     write(changelog, changes.encode())
-    options = ["--package", "tidelog-frontends", "--no-build", "--no-strip", "--locked", "--output", f"{out}/"]
+    options = ["--package", "tidelogd", "--no-build", "--no-strip", "--locked", "--output", f"{out}/"]
     output(cargo_deb, "deb", "--fast", *options, cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
     changelog.unlink()
     [package] = out.glob("*.deb")

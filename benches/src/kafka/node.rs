@@ -30,7 +30,7 @@ pub(super) fn build(target: &Path) -> Result<PathBuf> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo
         .args(["build", "--release", "--locked", "--bins"])
-        .args(["-p", "tidelog-frontends", "-p", "tidelog-tools"])
+        .args(["-p", "tidelogd", "-p", "tidelog-tools"])
         .args(["--message-format", "json-render-diagnostics", "--manifest-path"])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
         .arg("--target-dir")

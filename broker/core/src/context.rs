@@ -130,6 +130,19 @@ impl Context {
         Arc::new(Self { shared, caller, principal, owner, address, certificate, connection: OnceLock::new() })
     }
 
+    /// The context of an observer on this node.
+    pub(crate) fn for_observer(&self) -> Arc<Self> {
+        Arc::new(Self {
+            shared: Arc::clone(&self.shared),
+            caller: Caller::Observer,
+            principal: None,
+            owner: Owner::NODES,
+            address: None,
+            certificate: None,
+            connection: OnceLock::new(),
+        })
+    }
+
     /// From now on, all contexts of the node serve requests through `handle`.
     pub(crate) fn set_handle(&self, handle: NodeHandle) {
         self.shared.handle.get_or_init(|| handle);
@@ -256,16 +269,16 @@ impl Context {
     /// returns how much is in use, if anything is. `task` says how a person frees some of it.
     pub fn report_limit(
         &self,
-        what: &'static str,
+        what: impl Into<String>,
         read: impl Fn() -> Option<InUse> + Send + Sync + 'static,
         task: &'static str,
     ) {
-        self.shared.budgets.limits.lock().push(Limit { what, read: Box::new(read), task });
+        self.shared.budgets.limits.lock().push(Limit { what: what.into(), read: Box::new(read), task });
     }
 
     /// Creates a budget of `total` with a share for each principal. The verdict names a principal whose share is too small.
     /// The texts are as for [`Context::report_limit`].
-    pub fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
+    pub fn budget(&self, what: impl Into<String>, total: u64, task: &'static str) -> Arc<Budget> {
         self.shared.budgets.budget(what, total, task)
     }
 }

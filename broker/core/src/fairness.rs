@@ -27,7 +27,7 @@ pub(crate) use semaphore::{FairPermit, FairSemaphore};
 /// A limit of this node.
 pub(crate) struct Limit {
     /// What is counted, in the plural.
-    pub(crate) what: &'static str,
+    pub(crate) what: String,
     /// Returns how much is in use, if that is worth a report.
     pub(crate) read: Box<dyn Fn() -> Option<InUse> + Send + Sync>,
     /// How a person frees some of it.
@@ -46,10 +46,14 @@ impl Budgets {
     }
 
     /// Creates a budget of `total`, and lists it. The texts are those of a [`Limit`].
-    pub(crate) fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
+    pub(crate) fn budget(&self, what: impl Into<String>, total: u64, task: &'static str) -> Arc<Budget> {
         let budget = Budget::new(total, Arc::clone(&self.clock));
         let watched = Arc::clone(&budget);
-        self.limits.lock().push(Limit { what, read: Box::new(move || watched.recently_refused()), task });
+        self.limits.lock().push(Limit {
+            what: what.into(),
+            read: Box::new(move || watched.recently_refused()),
+            task,
+        });
         budget
     }
 }

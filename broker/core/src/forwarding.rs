@@ -10,7 +10,7 @@
 //! A request is sent again only if the error says that nothing was done. So no change happens twice.
 //!
 //! The node's own questions, such as the confirmation of its catalogue, share the RPCs to a peer with these
-//! requests. So only a few of them are open at a time.
+//! requests. So only a few of them are open at a time, and principals take turns.
 //!
 //! Not here: which feature answers a request (`crate::requests`). Features call this module, so it knows none of them.
 
@@ -20,19 +20,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::transport::TransportError;
-use tidelog_messages::access::Attributes;
+use tidelog_messages::access::{Attributes, Operation};
 use tidelog_messages::protocol::{
     Answer, Cluster, ErrorCode, ErrorReply, Forwarded, PendingAnswer, QueueRequest, Request, Retry,
 };
 use tidelog_wire::ids::NodeId;
-use tokio::sync::Semaphore;
 
 use crate::context::Context;
 use crate::effects::Later;
 use crate::error::{BrokerError, not_ready};
+use crate::fairness::FairSemaphore;
 
 /// Most forwarded requests that are open to one node.
-const OPEN_MAX: usize = 4;
+const OPEN_MAX: usize = 6;
+/// Most of these that one principal has. So its slow requests leave turns for the others.
+const OWN_OPEN_MAX: usize = 4;
 /// Largest payload of a forwarded request, except for dead letters.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 /// Largest answer, except for dead letters.
@@ -66,12 +68,12 @@ pub(crate) struct Shared {
     own: Arc<Context>,
     local: Weak<dyn Local>,
     /// Turns for requests to other nodes.
-    turns: Semaphore,
+    turns: FairSemaphore,
 }
 
 impl Shared {
     pub(crate) fn new(own: &Arc<Context>, local: Weak<dyn Local>) -> Self {
-        Self { own: Arc::clone(own), local, turns: Semaphore::new(OPEN_MAX) }
+        Self { own: Arc::clone(own), local, turns: FairSemaphore::with_share(OPEN_MAX, OWN_OPEN_MAX) }
     }
 
     pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> Forwarder<'a> {
@@ -136,7 +138,7 @@ impl Forwarder<'_> {
     pub(crate) async fn call_all(self, request: Request, within: Duration) -> Vec<(NodeId, Answer)> {
         let effects = self.context.effects();
         let deadline = effects.after(within);
-        let turn = effects.by(deadline, self.shared.turns.acquire()).await;
+        let turn = self.context.turn(&self.shared.turns, deadline).await;
         let mut nodes = self.context.connected();
         nodes.retain(|node| turn.is_some() || *node == self.context.node());
         let ask = |node| {
@@ -150,8 +152,8 @@ impl Forwarder<'_> {
         if node == self.context.node() {
             return self.send(node, request, payload).await;
         }
-        let turn = self.context.effects().timeout(RETRIES_MAX, self.shared.turns.acquire()).await;
-        let _turn = turn.map_err(|_| not_reached(node))?;
+        let deadline = self.context.effects().after(RETRIES_MAX);
+        let _turn = self.context.turn(&self.shared.turns, deadline).await.ok_or_else(|| not_reached(node))?;
         self.send(node, request, payload).await
     }
 
@@ -170,6 +172,10 @@ impl Forwarder<'_> {
             let local = self.shared.local.upgrade().ok_or_else(|| not_reached(node))?;
             let answered = local.answer(Arc::clone(self.context), request, payload).await;
             return answered.map_err(|error| error.reply());
+        }
+        if self.context.is_observer() && (request.has_side_effects() || carries_records(&request)) {
+            // The receiver would take an observer for the node itself.
+            self.context.check_cluster(Operation::Alter).map_err(|error| error.reply())?;
         }
         let unanswered = match request.has_side_effects() {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),

@@ -270,6 +270,12 @@ impl Broker {
         self.features.keys.serve(&self.features.own).reload(loaded)
     }
 
+    /// Returns a broker that sees states and lists, but reads no record and changes nothing.
+    #[must_use]
+    pub fn observer(&self) -> Arc<Self> {
+        Arc::new(self.serving(self.for_observer()))
+    }
+
     /// Returns the broker for one connection. It shares everything with this one, and allows each call
     /// only if `principal` has the permission.
     #[must_use]
@@ -299,6 +305,9 @@ impl Broker {
     }
 
     fn same_client(&self, address: Option<SocketAddr>, certificate: Option<CertificateId>) -> Arc<Self> {
+        if self.is_observer() {
+            return self.observer();
+        }
         let context = self.for_caller(self.principal.clone(), address, certificate);
         context.set_roles(self.roles());
         Arc::new(self.serving(context))

@@ -60,10 +60,21 @@ impl Broker {
         &'a self,
         append: ChannelAppend<'a>,
     ) -> BoxFuture<'a, Result<AppendedRecords, ErrorReply>> {
-        Box::pin(async move {
-            self.access().pay_for_append(append.bytes(), QUOTA_WAIT_MAX).await?;
-            self.records().append_to_channel(append).await
-        })
+        Box::pin(self.append_records_unless(append, std::future::pending()))
+    }
+
+    /// As [`Broker::append_records`]. If `refusal` completes before the quota allows the records, it is the result.
+    pub async fn append_records_unless<E: From<ErrorReply>>(
+        &self,
+        append: ChannelAppend<'_>,
+        refusal: impl Future<Output = E>,
+    ) -> Result<AppendedRecords, E> {
+        tokio::select! {
+            biased;
+            error = refusal => return Err(error),
+            paid = self.access().pay_for_append(append.bytes(), QUOTA_WAIT_MAX) => paid?,
+        }
+        Ok(Box::pin(self.records().append_to_channel(append)).await?)
     }
 
     /// Lets one node answer a request, once.

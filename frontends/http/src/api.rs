@@ -105,7 +105,7 @@ async fn answer(
     if let Serve::Probe(serve) = route.serve
         && (route.needs == Needs::Nothing || is_local_probe)
     {
-        return Ok(serve(state.broker).await);
+        return Ok(serve(state.observer).await);
     }
     let caller = HttpCaller::from_request_parts(&mut parts, &state).await?;
     match route.needs {
@@ -114,7 +114,7 @@ async fn answer(
         Needs::Acting => drop(caller.acting()?),
     }
     let serve = match route.serve {
-        Serve::Probe(serve) => return Ok(serve(state.broker).await),
+        Serve::Probe(serve) => return Ok(serve(state.observer).await),
         Serve::Call(serve) => serve,
     };
     let parameters =

@@ -1,13 +1,13 @@
-//! [`HttpCaller`]: who sends a request, and the broker that has this person's permissions.
+//! [`HttpCaller`]: who sends a request, and this person's session.
 //!
 //! 1. A request with `Authorization: Basic` or `Bearer` belongs to that user, or fails.
-//! 2. A request with the cookie of a session belongs to its user. An unknown or old cookie is ignored.
+//! 2. A request with the cookie of a login belongs to its user. An unknown or old cookie is ignored.
 //! 3. Any other request has no login. [`WithoutLogin`] says what it may do.
 //!
 //! A node that is cut off may know removed users and old passwords. It accepts no new login. Existing ones
 //! can still see states, because operators need them most then, but cannot read records or change anything.
 //!
-//! Not here: passwords and sessions (`logins`), and requests from other sites (`guard`).
+//! Not here: passwords and cookies (`logins`), and requests from other sites (`guard`).
 
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
@@ -24,9 +24,11 @@ use tidelog_wire::ids::{Generation, Incarnation};
 
 use super::AdminState;
 use super::listener::Connection;
-use super::logins::{SESSION_LIFETIME, Session, Verified};
+use super::logins::{KnownLogin, LOGIN_LIFETIME, Verified};
 use super::problem::{Problem, Refusal};
-use crate::tokens::TOKEN_SESSION_MAX;
+use super::proxies::client_address;
+use tidelog_server::session::{Login, Session, SessionError};
+use tidelog_server::tokens::TOKEN_SESSION_MAX;
 
 /// What a caller without a login may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,14 +41,53 @@ pub(crate) enum WithoutLogin {
     Anonymous,
 }
 
-/// The sender of a request. As an extractor, it fails only for a wrong `Authorization`.
+/// The sender of a request. As an extractor, it fails for a wrong `Authorization`, and if its user has too many connections.
 #[derive(Clone)]
 pub(crate) struct HttpCaller {
     state: AdminState,
     from: IpAddr,
     /// Weak, because a shared page of the console may outlive it.
     connection: Weak<Connection>,
-    session: Option<Arc<Session>>,
+    login: Option<Arc<KnownLogin>>,
+    session: Arc<Session>,
+}
+
+/// The session of a connection, and whose it is. A proxy may send the requests of many callers over one connection.
+#[derive(Clone)]
+pub(super) struct OpenSession {
+    from: IpAddr,
+    login: Option<Arc<KnownLogin>>,
+    pub(super) session: Arc<Session>,
+}
+
+impl std::fmt::Debug for OpenSession {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("OpenSession").field("from", &self.from).finish_non_exhaustive()
+    }
+}
+
+/// The session of a caller. It is that of the connection's last request, if that had the same caller.
+fn session_of(
+    state: &AdminState,
+    connection: &Connection,
+    from: IpAddr,
+    login: Option<&Arc<KnownLogin>>,
+) -> Result<Arc<Session>, SessionError> {
+    if let Some(open) = &*connection.session.borrow()
+        && open.from == from
+        && open.login.as_ref().map(Arc::as_ptr) == login.map(Arc::as_ptr)
+    {
+        return Ok(Arc::clone(&open.session));
+    }
+    let proof = match (login, state.without_login) {
+        (Some(known), _) => known.login.clone(),
+        (None, WithoutLogin::Anonymous) => Login::Anonymous,
+        (None, WithoutLogin::View | WithoutLogin::Nothing) => Login::Observer,
+    };
+    let session = Arc::new(state.clients.open(proof, (from, 0).into())?);
+    let open = OpenSession { from, login: login.cloned(), session: Arc::clone(&session) };
+    connection.session.send_replace(Some(open));
+    Ok(session)
 }
 
 impl FromRequestParts<AdminState> for HttpCaller {
@@ -58,18 +99,20 @@ impl FromRequestParts<AdminState> for HttpCaller {
         }
         let connection = parts.extensions.get::<Arc<Connection>>();
         let connection = connection.ok_or_else(|| Problem::bug("a request without a connection"))?;
-        let from = connection.from;
-        let session = match parts.headers.get(header::AUTHORIZATION) {
+        let from = client_address(connection.from, &parts.headers, &state.trusted_proxies);
+        let login = match parts.headers.get(header::AUTHORIZATION) {
             Some(value) => Some(match bearer(value) {
                 Some(token) => state.logins.of_token(from, token).await?,
                 None => {
-                    let (user, password) = basic(value).ok_or(Refusal::LoginNeeded)?;
+                    let (user, password) = basic(value).ok_or(SessionError::LoginNeeded)?;
                     state.logins.of_program(from, user, password).await?
                 }
             }),
             None => cookies(&parts.headers, &state.cookie).find_map(|secret| state.logins.of_browser(secret)),
         };
-        let caller = Self { state: state.clone(), from, connection: Arc::downgrade(connection), session };
+        let session = session_of(state, connection, from, login.as_ref())?;
+        let caller =
+            Self { state: state.clone(), from, connection: Arc::downgrade(connection), login, session };
         caller.list(connection, &parts.headers);
         parts.extensions.insert(caller.clone());
         Ok(caller)
@@ -79,7 +122,7 @@ impl FromRequestParts<AdminState> for HttpCaller {
 impl HttpCaller {
     /// Shows this caller in the list of connections.
     fn list(&self, connection: &Connection, headers: &HeaderMap) {
-        let (broker, address) = (&self.state.broker, (self.from, connection.port).into());
+        let (broker, address) = (&self.state.observer, (self.from, connection.port).into());
         let listed = connection.listed.get_or_init(|| broker.list_connection(ClientProtocol::Http, address));
         listed
             .set_principal(self.name().map_or(Principal::Anonymous, |name| Principal::User(name.to_owned())));
@@ -99,18 +142,18 @@ impl HttpCaller {
 
     /// Takes the place of a request that waits, until the result is dropped. `None` if the client has gone.
     pub(super) fn begin_wait(&self) -> Result<Option<Arc<Share>>, Refusal> {
-        let place = self.state.places.take(self.name())?;
-        Ok(self.connection.upgrade().map(|connection| connection.place.begin_wait(place)))
+        let place = self.state.places.take_for_stream(self.name())?;
+        Ok(self.connection.upgrade().map(|connection| connection.place.hold(place)))
     }
 
     /// The name of the user. `None` without a login.
     pub(crate) fn name(&self) -> Option<&str> {
-        self.session.as_ref().map(|session| session.user.as_str())
+        self.login.as_ref().map(|login| login.user.as_str())
     }
 
     /// What rules can name of the caller besides the name.
     pub(crate) fn attributes(&self) -> Attributes {
-        let roles = self.session.as_ref().map(|session| session.broker.roles()).unwrap_or_default();
+        let roles = self.login.as_ref().map(|login| login.roles()).unwrap_or_default();
         Attributes { roles, address: Some(self.from) }
     }
 
@@ -119,31 +162,37 @@ impl HttpCaller {
         &self.state
     }
 
-    /// The broker for states and lists. Without a login it has no limits, so never use it for records or
-    /// changes.
+    /// The session, for the memory and the turns of a request.
+    pub(super) const fn session(&self) -> &Arc<Session> {
+        &self.session
+    }
+
+    /// The broker for states and lists.
     pub(crate) fn viewing(&self) -> Result<Arc<Broker>, Problem> {
-        match (&self.session, self.state.without_login) {
-            (Some(session), _) => Ok(session.broker.at(self.from)),
-            (None, WithoutLogin::View | WithoutLogin::Anonymous) => Ok(Arc::clone(&self.state.broker)),
-            (None, WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
+        match (&self.login, self.state.without_login) {
+            (Some(_), _) => Ok(Arc::clone(self.session.broker())),
+            (None, WithoutLogin::View | WithoutLogin::Anonymous) => Ok(Arc::clone(&self.state.observer)),
+            (None, WithoutLogin::Nothing) => Err(SessionError::LoginNeeded.into()),
         }
     }
 
-    /// The broker for records, changes, users and permissions. It checks the caller's permissions.
+    /// The broker for changes, users and permissions. It checks the caller's permissions.
     pub(crate) fn acting(&self) -> Result<Arc<Broker>, Problem> {
-        match (&self.session, self.state.without_login) {
-            (Some(_), _) if self.state.broker.is_cut_off() => Err(Refusal::UsersUnconfirmed.into()),
-            (Some(session), _) => Ok(session.broker.at(self.from)),
-            (None, WithoutLogin::Anonymous) => {
-                Ok(self.state.broker.serve_from(Principal::Anonymous, Some((self.from, 0).into())))
-            }
-            (None, WithoutLogin::View | WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
+        self.acting_session().map(|session| Arc::clone(session.broker()))
+    }
+
+    /// The session for records.
+    pub(crate) fn acting_session(&self) -> Result<&Session, Problem> {
+        match (&self.login, self.state.without_login) {
+            (Some(_), _) if self.state.observer.is_cut_off() => Err(SessionError::UsersUnconfirmed.into()),
+            (Some(_), _) | (None, WithoutLogin::Anonymous) => Ok(&self.session),
+            (None, WithoutLogin::View | WithoutLogin::Nothing) => Err(SessionError::LoginNeeded.into()),
         }
     }
 
     /// The origin of the cluster, to which the tokens of searches are bound.
     pub(crate) fn origin(&self) -> Option<Incarnation> {
-        self.state.broker.origin()
+        self.state.observer.origin()
     }
 
     /// The same for the check of a token. A node that has not joined yet must not call a good token wrong.
@@ -154,34 +203,35 @@ impl HttpCaller {
 
     /// Returns the token for one form. It stores nothing, so a page may have many forms.
     pub(crate) fn form_token(&self) -> String {
-        self.state.logins.forms(self.session.as_deref()).issue()
+        self.state.logins.forms(self.login.as_deref()).issue()
     }
 
     /// Uses up a token of [`HttpCaller::form_token`]. Fails if it is forged, used, or of another login.
     pub(crate) fn check_form(&self, token: &str) -> Result<(), Problem> {
-        let is_fresh = self.state.logins.forms(self.session.as_deref()).redeem(token);
+        let is_fresh = self.state.logins.forms(self.login.as_deref()).redeem(token);
         if is_fresh { Ok(()) } else { Err(Refusal::StaleForm.into()) }
     }
 
     /// Completes when a stream to this caller must end: the login is over, or the node stops.
     pub(crate) fn ended(&self) -> Later<()> {
-        let (stopped, session) = (self.state.broker.stopped(), self.session.clone());
+        let stopped = self.state.observer.stopped();
+        let login = self.login.clone();
         Box::pin(async move {
-            match session {
-                Some(session) => tokio::select! {
+            match login {
+                Some(login) => tokio::select! {
                     () = stopped => {}
-                    () = session.ended() => {}
+                    () = login.ended() => {}
                 },
                 None => stopped.await,
             }
         })
     }
 
-    /// Begins a session, and ends the present one. Returns the value of `Set-Cookie`.
+    /// Begins a login, and ends the present one. Returns the value of `Set-Cookie`.
     pub(crate) async fn log_in(&self, user: &str, password: &str) -> Result<HeaderValue, Problem> {
         let secret = self.state.logins.log_in(self.from, user.to_owned(), password.to_owned()).await?;
         drop(self.log_out());
-        Ok(self.cookie(&secret, SESSION_LIFETIME.as_secs()))
+        Ok(self.cookie(&secret, LOGIN_LIFETIME.as_secs()))
     }
 
     /// As [`HttpCaller::log_in`], for a browser that returns from the OIDC provider.
@@ -205,10 +255,10 @@ impl HttpCaller {
         format!("{}-oidc", self.state.cookie)
     }
 
-    /// Ends the session, if there is one. Returns the value of `Set-Cookie`.
+    /// Ends the login, if there is one. Returns the value of `Set-Cookie`.
     pub(crate) fn log_out(&self) -> HeaderValue {
-        if let Some(session) = &self.session {
-            self.state.logins.end(session);
+        if let Some(login) = &self.login {
+            self.state.logins.end(login);
         }
         self.cookie("", 0)
     }

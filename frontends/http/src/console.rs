@@ -64,7 +64,7 @@ pub(super) fn router() -> Router<AdminState> {
         .route("/", get(overview))
         .route("/console", get(async || Redirect::to("/")))
         .route(sign_on::BEGIN_PATH, get(sign_on::begin))
-        .route(crate::tokens::RETURN_PATH, get(sign_on::finish))
+        .route(tidelog_server::tokens::RETURN_PATH, get(sign_on::finish))
         .route("/console/{page}", get(show).post(submit))
         .route("/console/live/{page}", get(follow));
     for (path, content_type, content) in ASSETS {

@@ -7,21 +7,23 @@
 //!    worker. An answer takes at most [`ANSWER_MAX`].
 //! 4. Its body is complete within [`BODY_MAX`], before a handler sees it. It may be large only if the caller can act,
 //!    and then takes of the caller's share of memory until the answer.
-//! 5. An event stream takes one of few places, and ends with the login.
-//! 6. The response forbids scripts and styles from elsewhere or inline, frames, and caches. It never allows other
+//! 5. It runs in the turns of its principal, and has one of its places (`places`). An event stream ends with the login.
+//! 6. Its answer takes of the caller's share of memory until it is sent. If that is used up, a read gets a status instead.
+//! 7. The response forbids scripts and styles from elsewhere or inline, frames, and caches. It never allows other
 //!    origins to read it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream};
+use axum::body::{Body, BodyDataStream, HttpBody as _};
 use axum::extract::{FromRequestParts as _, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
-use tidelog_broker::{Broker, BrokerError, Budget, InUse, Principal};
+use tidelog_broker::{BrokerError, InUse, Share};
+use tidelog_server::session::{Session, SessionError};
 use tidelog_wire::lengths::wide;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -63,18 +65,12 @@ const HEADERS: [(&str, &str); 7] = [
     ("cache-control", "no-store"),
 ];
 
-/// A quarter of the node's memory for requests, because a body is also decoded, batched and forwarded.
-pub(super) fn budget_of_bodies(broker: &Broker) -> Arc<Budget> {
-    let task = "Let the HTTP clients of this principal send fewer large requests at a time.";
-    broker.budget("bytes of HTTP requests", wide(broker.limits().memory.request_bytes() / 4), task)
-}
-
 pub(super) async fn guard(State(state): State<AdminState>, request: Request, next: Next) -> Response {
-    state.broker.counts().admin_requests.inc();
+    state.observer.counts().admin_requests.inc();
     let is_browser =
         request.headers().contains_key(FETCH_SITE) || request.headers().contains_key(header::ORIGIN);
     let has_token = request.headers().get(header::AUTHORIZATION).and_then(bearer).is_some();
-    let accepts_tokens = state.broker.access().tokens().is_some();
+    let accepts_tokens = state.observer.access().tokens().is_some();
     let mut response = pass(state, request, next).await.unwrap_or_else(Problem::into_response);
     // A browser would ask for the password itself, and send it from then on without any way to log out.
     let is_html = has_type(response.headers(), "text/html");
@@ -171,16 +167,18 @@ async fn answer(
     let mut body = body.into_data_stream();
     let read = async {
         let caller = HttpCaller::from_request_parts(&mut parts, &state).await?;
-        let (max, too_large) = match caller.acting() {
-            Ok(_) => (BODY_BYTES_MAX, Refusal::TooLarge { max: BODY_BYTES_MAX }.into()),
-            Err(problem) => (LOGIN_BYTES_MAX, problem),
+        let (max, too_large, place) = match caller.acting_session() {
+            Ok(_) => {
+                let place = connection.place.hold(state.places.take_for_request(caller.name())?);
+                (BODY_BYTES_MAX, Refusal::TooLarge { max: BODY_BYTES_MAX }.into(), Some(place))
+            }
+            Err(problem) => (LOGIN_BYTES_MAX, problem, None),
         };
-        let principal = caller.name().map_or(Principal::Anonymous, |name| Principal::User(name.to_owned()));
-        let mut share = state.bodies.share(Some(&principal));
+        let mut share = caller.session().buffer_memory();
         let bytes = read_body(&parts.headers, &mut body, max, too_large, |bytes| share.resize(bytes)).await?;
-        Ok::<_, Problem>((caller, bytes, share))
+        Ok::<_, Problem>((caller, bytes, share, place))
     };
-    let (caller, bytes, _share) = match read.await {
+    let (caller, bytes, _share, place) = match read.await {
         Ok(read) => read,
         Err(problem) => {
             // Such a client waits with its body until it is read.
@@ -191,12 +189,40 @@ async fn answer(
             return Err(problem);
         }
     };
-    let response = next.run(Request::from_parts(parts, Body::from(bytes))).await;
+    let is_repeatable = parts.method.is_safe();
+    let handled = next.run(Request::from_parts(parts, Body::from(bytes)));
+    let response = caller.session().threads().run(std::pin::pin!(handled)).await;
     if !has_type(response.headers(), "text/event-stream") {
-        return Ok(response);
+        return counted(response, caller.session(), is_repeatable, place).await;
     }
-    connection.place.begin_stream(state.places.take(caller.name())?);
+    connection.place.begin_stream(state.places.take_for_stream(caller.name())?);
     Ok(relay(response, &caller))
+}
+
+/// Lets `response` keep memory of the session, and its `place`, until it is sent. Without memory, a request that
+/// `is_repeatable` is refused. Another one has changed something, so its answer waits.
+async fn counted(
+    response: Response,
+    session: &Session,
+    is_repeatable: bool,
+    place: Option<Arc<Share>>,
+) -> Result<Response, Problem> {
+    let (mut parts, body) = response.into_parts();
+    if body.is_end_stream() {
+        return Ok(Response::from_parts(parts, body));
+    }
+    let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(Problem::bug)?;
+    parts.headers.insert(header::CONTENT_LENGTH, bytes.len().into());
+    let pieces = match session.answer(bytes) {
+        Ok(pieces) => pieces,
+        Err(bytes) if is_repeatable => return Err(SessionError::NoMemory { bytes: bytes.len() }.into()),
+        Err(bytes) => session.answer_in_turn(bytes).await,
+    };
+    let pieces = futures_util::stream::iter(pieces).map(move |piece| {
+        let _held = &place;
+        Ok::<_, Infallible>(piece)
+    });
+    Ok(Response::from_parts(parts, Body::from_stream(pieces)))
 }
 
 /// Reads at most `max` bytes, or fails with `too_large`. Calls `reserve` with the size before it takes memory.
@@ -212,7 +238,7 @@ async fn read_body(
             return Err(too_large.clone());
         }
         let reserved = reserve(wide(bytes.saturating_sub(LOGIN_BYTES_MAX)));
-        reserved.map_err(|InUse { used, max, .. }| Problem::from(Refusal::TooManyBytes { used, max }))
+        reserved.map_err(|InUse { used, max, .. }| Problem::from(SessionError::TooManyBytes { used, max }))
     };
     let announced = announced_bytes(headers).unwrap_or(0);
     admit(announced)?;
@@ -231,18 +257,23 @@ async fn read_body(
     })
 }
 
-/// Lets the worker produce the events of a stream, one ahead of its reader, until the login ends.
+/// Lets the worker produce the events of a stream, a piece ahead of its reader, until the login ends.
 fn relay(response: Response, caller: &HttpCaller) -> Response {
     let (mut parts, body) = response.into_parts();
     // That frees the place of the stream.
     parts.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     let ((sender, mut receiver), ended) = (mpsc::channel(1), caller.ended());
+    let session = Arc::clone(caller.session());
     tokio::spawn(async move {
         let mut events = body.into_data_stream();
         let copy = async {
-            while let Some(Ok(event)) = events.next().await
-                && sender.send(event).await.is_ok()
-            {}
+            while let Some(Ok(event)) = events.next().await {
+                for piece in session.answer_in_turn(event).await {
+                    if sender.send(piece).await.is_err() {
+                        return;
+                    }
+                }
+            }
         };
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Admin HTTP: the JSON API, the console, probes and metrics.
+//! The front-end for HTTP: the JSON API, the console, probes and metrics. Add [`Http`] to a server.
 //!
 //! It starts before recovery, so that `/readyz` can report the progress. A request passes these parts:
 //!
@@ -6,9 +6,9 @@
 //! |---|---|
 //! | `listener`, `stall` | TLS; limits of connections and of their time |
 //! | `guard`, `hosts` | refuses requests of other sites; limits of bodies, time and event streams; security headers |
-//! | `places` | the share that each principal has of event streams and waiting requests |
+//! | `places` | the share that each principal has of open requests and event streams |
 //! | `worker` | a thread of its own, so that pages delay neither probes nor clients |
-//! | `caller`, `logins`, `forms` | who sends the request, and what this caller may do |
+//! | `caller`, `proxies`, `logins`, `forms` | who sends the request, and what this caller may do |
 //! | `api`, `console` | translate JSON and forms into `operations` |
 //! | `operations` | calls of the broker, for the whole cluster |
 //! | `problem` | errors |
@@ -26,6 +26,7 @@ mod logins;
 mod operations;
 mod places;
 mod problem;
+mod proxies;
 mod stall;
 #[cfg(test)]
 mod tests;
@@ -40,17 +41,93 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use futures_util::FutureExt as _;
-use tidelog_broker::{Broker, Budget};
+use futures_util::future::{join_all, select_all};
+use tidelog_broker::Broker;
+use tidelog_messages::access::AddressRange;
+use tidelog_server::config::Security;
+use tidelog_server::session::Clients;
+use tidelog_server::{FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
 use tidelog_tls::HostCredentials;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::StartError;
 use caller::WithoutLogin;
 use logins::Logins;
 use operations::BackupStore;
 use places::Places;
 use worker::Worker;
+
+/// Most connections to `listen.metrics`.
+const PROBE_CONNECTIONS_MAX: usize = 64;
+
+/// Serves HTTP at `listen.admin`, and probes and metrics also at `listen.metrics`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Http {
+    lost_log_lines: Option<fn() -> u64>,
+}
+
+impl Http {
+    /// Lets `/metrics` report the log lines that the program has lost so far.
+    #[must_use]
+    pub const fn with_lost_log_lines(mut self, count: fn() -> u64) -> Self {
+        self.lost_log_lines = Some(count);
+        self
+    }
+
+    fn settings(self, host: &Host, listening: SocketAddr) -> AdminSettings {
+        let configuration = &host.configuration;
+        let keys = &configuration.settings;
+        let mut hosts = keys.admin_hosts.clone();
+        if let tidelog_wire::address::Host::Name(name) = configuration.advertised_admin(listening).host() {
+            hosts.insert(name.as_str().to_ascii_lowercase());
+        }
+        let console = keys.oidc_console_url.as_ref().and_then(|url| url.parse::<hyper::Uri>().ok());
+        hosts.extend(console.as_ref().and_then(hyper::Uri::host).map(str::to_ascii_lowercase));
+        let mut kafka = host.addresses.kafka.keys().map(|name| configuration.kafka_security(name));
+        AdminSettings {
+            hosts,
+            tls: host.admin_credentials.clone(),
+            has_anonymous_clients: kafka.any(|security| security == Security::Plaintext),
+            archive_url: keys.archive_url.clone(),
+            sign_on: host.sign_on.clone(),
+            trusted_proxies: keys.admin_trusted_proxies.clone(),
+            lost_log_lines: self.lost_log_lines,
+        }
+    }
+}
+
+impl FrontEnd for Http {
+    const NAME: &'static str = "HTTP";
+    const SERVES_DURING_RECOVERY: bool = true;
+    /// Those of `listen.admin` and `listen.metrics`.
+    type Sockets = (TcpListener, Option<TcpListener>);
+
+    fn bind(&self, ports: &mut Ports) -> Result<Self::Sockets, ServerError> {
+        let metrics = ports.metrics()?;
+        Ok((ports.admin()?, metrics))
+    }
+
+    fn serve(&self, (admin, metrics): Self::Sockets, host: Host) -> io::Result<Later<()>> {
+        let settings = self.settings(&host, admin.local_addr()?);
+        let public = AdminSettings {
+            hosts: settings.hosts.clone(),
+            lost_log_lines: self.lost_log_lines,
+            ..AdminSettings::default()
+        };
+        let mut running = vec![AdminFrontEnd::start(&host.clients, admin, settings, Purpose::Everything)?];
+        if let Some(metrics) = metrics {
+            running.push(AdminFrontEnd::start(&host.clients, metrics, public, Purpose::Probes)?);
+        }
+        Ok(Box::pin(async move {
+            tokio::select! {
+                () = host.finishing() => {}
+                // The server takes an early end for a failure.
+                _ = select_all(running.iter_mut().map(|listener| &mut listener.task)).map(drop) => return,
+            }
+            join_all(running.into_iter().map(|listener| listener.stop(STOP_WITHIN))).await;
+        }))
+    }
+}
 
 /// How a node serves admin HTTP.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +142,9 @@ pub(crate) struct AdminSettings {
     pub(crate) archive_url: Option<String>,
     /// The console's client at the OIDC provider.
     pub(crate) sign_on: Option<Arc<tidelog_oidc::Console>>,
+    /// The proxies whose `X-Forwarded-For` counts.
+    pub(crate) trusted_proxies: BTreeSet<AddressRange>,
+    pub(crate) lost_log_lines: Option<fn() -> u64>,
 }
 
 /// What a listener serves.
@@ -91,8 +171,11 @@ impl Bound {
 /// What all requests of a listener share.
 #[derive(Clone)]
 pub(crate) struct AdminState {
-    /// The broker of the node, which may do everything. Handlers get theirs from the caller.
-    broker: Arc<Broker>,
+    clients: Arc<Clients>,
+    /// It reads no record, and changes nothing. Handlers get their broker from the caller.
+    observer: Arc<Broker>,
+    trusted_proxies: Arc<BTreeSet<AddressRange>>,
+    lost_log_lines: Option<fn() -> u64>,
     purpose: Purpose,
     /// Allowed names in `Host`. `None` allows all.
     hosts: Option<Arc<BTreeSet<String>>>,
@@ -104,8 +187,6 @@ pub(crate) struct AdminState {
     cookie: Arc<str>,
     store: Option<Arc<BackupStore>>,
     places: Places,
-    /// Memory for the bodies of open requests.
-    bodies: Arc<Budget>,
     worker: tokio::runtime::Handle,
 }
 
@@ -120,28 +201,40 @@ pub(crate) struct AdminFrontEnd {
 
 impl AdminFrontEnd {
     /// Starts to serve on `listener`.
-    pub(crate) fn start(
-        broker: Arc<Broker>,
+    fn start(
+        clients: &Arc<Clients>,
         listener: TcpListener,
         settings: AdminSettings,
         purpose: Purpose,
-    ) -> Result<Self, StartError> {
-        let (front_end, routes) = match purpose {
-            Purpose::Everything => ("admin", api::router(purpose).merge(console::router())),
-            Purpose::Probes => ("metrics", api::router(purpose)),
+    ) -> io::Result<Self> {
+        let routes = match purpose {
+            Purpose::Everything => api::router(purpose).merge(console::router()),
+            Purpose::Probes => api::router(purpose),
         };
-        Bound::of(listener)
-            .and_then(|bound| Self::serve(broker, bound, settings, purpose, routes))
-            .map_err(|source| StartError { front_end, source })
+        Self::serve(Arc::clone(clients), Bound::of(listener)?, settings, purpose, routes)
     }
 
     fn serve(
-        broker: Arc<Broker>,
+        clients: Arc<Clients>,
         Bound { listener, address }: Bound,
-        AdminSettings { hosts, tls, has_anonymous_clients, archive_url, sign_on }: AdminSettings,
+        settings: AdminSettings,
         purpose: Purpose,
         routes: Router<AdminState>,
     ) -> io::Result<Self> {
+        let AdminSettings {
+            hosts,
+            tls,
+            has_anonymous_clients,
+            archive_url,
+            sign_on,
+            trusted_proxies,
+            lost_log_lines,
+        } = settings;
+        let broker = Arc::clone(clients.observer());
+        let connections_max = match purpose {
+            Purpose::Everything => clients.limits().connections,
+            Purpose::Probes => PROBE_CONNECTIONS_MAX,
+        };
         let is_local = address.ip().is_loopback();
         let without_login = match purpose {
             Purpose::Probes => WithoutLogin::View,
@@ -159,14 +252,16 @@ impl AdminFrontEnd {
             hosts: (is_local || purpose == Purpose::Everything).then(|| Arc::new(hosts)),
             tls: tls.clone(),
             without_login,
-            logins: Logins::new(Arc::clone(&broker))?,
+            logins: Logins::new(Arc::clone(&clients))?,
             sign_on,
             cookie: format!("{prefix}tidelog-{}-{}", broker.node(), address.port()).into(),
             store: archive_url.map(|url| Arc::new(BackupStore::new(url))),
-            places: Places::new(&broker),
-            bodies: guard::budget_of_bodies(&broker),
+            places: Places::new(&broker, connections_max),
             worker: worker.handle(),
-            broker,
+            trusted_proxies: Arc::new(trusted_proxies),
+            lost_log_lines,
+            observer: broker,
+            clients,
         };
         let router = routes
             .fallback(api::unknown_path)
@@ -176,8 +271,9 @@ impl AdminFrontEnd {
             .layer(axum::middleware::from_fn_with_state(state.clone(), guard::guard))
             .with_state(state);
         let (stop, stopped) = oneshot::channel();
-        let task =
-            tokio::spawn(listener::serve(listener, tls, router, async { drop(stopped.await) }).boxed());
+        let task = tokio::spawn(
+            listener::serve(listener, tls, router, connections_max, async { drop(stopped.await) }).boxed(),
+        );
         Ok(Self { stop, task, worker })
     }
 

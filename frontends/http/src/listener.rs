@@ -2,15 +2,16 @@
 //!
 //! 1. The TLS handshake, and then all headers of a request, must each arrive within [`HEADERS_MAX`]. Otherwise the
 //!    connection is closed, even if it sends a byte now and then.
-//! 2. At most [`CONNECTIONS_MAX`] connections are open. For a new connection, the oldest one of the address with
-//!    most connections is closed, unless it carries an event stream or a waiting request. Those are old by nature, and
-//!    have a smaller limit (`places`).
-//! 3. A stop completes the requests under way, and closes event streams at once.
+//! 2. The number of connections follows `limits.memory`. For a new connection beyond it, the oldest one of the address with
+//!    most connections is closed, unless its request has a place (`places`). Those have smaller limits, and a request
+//!    beyond them gets a status.
+//! 3. A connection whose answer holds memory without progress is closed.
+//! 4. A stop completes the requests under way, and closes event streams at once.
 //!
 //! So a client may find its idle connection closed. HTTP clients then connect again.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -22,16 +23,16 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tidelog_broker::ListedConnection;
+use tidelog_server::session::{Stalled, seldom};
 use tidelog_tls::HostCredentials;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::caller::OpenSession;
 use super::places::Place;
 use super::stall::{Socket, TimeoutSocket};
 
-/// Limit of open connections.
-pub(super) const CONNECTIONS_MAX: usize = 192;
 /// Time limit for all headers of a request. Also limits the idle time between two requests.
 pub(super) const HEADERS_MAX: Duration = Duration::from_secs(5);
 /// Most bytes of the address and the headers of a request.
@@ -49,6 +50,39 @@ pub(super) struct Connection {
     /// Its entry in the node's list of connections, from its first request on.
     pub(super) listed: OnceLock<ListedConnection>,
     pub(super) place: Place,
+    /// The session of its last request. The next request of the same caller uses it too.
+    pub(super) session: watch::Sender<Option<OpenSession>>,
+}
+
+impl Connection {
+    fn new(from: SocketAddr) -> Self {
+        Self {
+            from: from.ip().to_canonical(),
+            port: from.port(),
+            listed: OnceLock::new(),
+            place: Place::default(),
+            session: watch::Sender::new(None),
+        }
+    }
+
+    /// Completes when an answer holds memory of the node without progress.
+    async fn stalled(&self) -> Stalled {
+        let mut sessions = self.session.subscribe();
+        loop {
+            let open = sessions.borrow_and_update().clone();
+            let stalled = async {
+                match &open {
+                    Some(open) => open.session.stalled().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                stalled = stalled => return stalled,
+                // `self` has the sender, so this cannot fail.
+                _ = sessions.changed() => {}
+            }
+        }
+    }
 }
 
 /// An extension of requests that are not encrypted, although the listener has a certificate.
@@ -62,6 +96,7 @@ pub(super) async fn serve(
     listener: TcpListener,
     tls: Option<HostCredentials>,
     router: Router,
+    connections_max: usize,
     stopped: impl Future<Output = ()>,
 ) {
     let mut stopped = pin!(stopped);
@@ -76,19 +111,17 @@ pub(super) async fn serve(
         };
         match accepted {
             Ok((stream, from)) => {
-                oldest_first.retain(|(task, _)| !task.is_finished());
-                if oldest_first.len() >= CONNECTIONS_MAX
+                // Not for each connection, because there may be thousands.
+                if oldest_first.len() >= connections_max.min(2 * connections.len()) {
+                    oldest_first.retain(|(task, _)| !task.is_finished());
+                }
+                if oldest_first.len() >= connections_max
                     && let Some(oldest) = first_to_close(&oldest_first)
                     && let Some((task, _)) = oldest_first.remove(oldest)
                 {
                     task.abort();
                 }
-                let connection = Arc::new(Connection {
-                    from: from.ip().to_canonical(),
-                    port: from.port(),
-                    listed: OnceLock::new(),
-                    place: Place::default(),
-                });
+                let connection = Arc::new(Connection::new(from));
                 let known = Arc::downgrade(&connection);
                 let answered = answer(stream, connection, tls.clone(), router.clone(), stopping.subscribe());
                 oldest_first.push_back((connections.spawn(answered), known));
@@ -105,7 +138,7 @@ pub(super) async fn serve(
     while connections.join_next().await.is_some() {}
 }
 
-/// The place of the oldest connection without an event stream, of the address that has most of them. So a flood closes
+/// The place of the oldest connection without a place, of the address that has most of them. So a flood closes
 /// its own connections.
 fn first_to_close(oldest_first: &VecDeque<(AbortHandle, Weak<Connection>)>) -> Option<usize> {
     let mut by_address: BTreeMap<Option<IpAddr>, (usize, usize)> = BTreeMap::new();
@@ -165,6 +198,7 @@ async fn answer(
     let mut serving = pin!(serving);
     let ended = tokio::select! {
         ended = serving.as_mut() => ended,
+        error = seldom(connection.stalled()) => return tracing::debug!(%error, "a connection to admin HTTP is closed"),
         _no_sender = stopping.changed() => {
             if connection.place.is_stream() {
                 return;
@@ -191,18 +225,11 @@ mod tests {
     /// ended the requests of everybody else.
     #[tokio::test]
     async fn a_flood_closes_its_own_connections_but_no_event_stream() {
-        let from = |last| {
-            Arc::new(Connection {
-                from: [10, 0, 0, last].into(),
-                port: 0,
-                listed: OnceLock::new(),
-                place: Place::default(),
-            })
-        };
+        let from = |last| Arc::new(Connection::new(([10, 0, 0, last], 0).into()));
         let (operator, flood) = (1, 2);
         let open = [operator, flood, flood, flood].map(from);
         let broker = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), Effects::system());
-        open[1].place.begin_stream(Places::new(&broker).take(None).unwrap());
+        open[1].place.begin_stream(Places::new(&broker, 192).take_for_stream(None).unwrap());
         let known = |connection| (tokio::spawn(async {}).abort_handle(), Arc::downgrade(connection));
         let mut oldest_first: VecDeque<_> = open.iter().map(known).collect();
 

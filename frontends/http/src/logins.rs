@@ -1,16 +1,15 @@
-//! Passwords, tokens and sessions.
+//! Logins that the node remembers, so that a request needs no hash of a password.
 //!
-//! 1. Each attempt takes one of the places of its address. After a wrong password the place stays taken for
-//!    [`PENALTY`], also if the client has gone. So one machine can guess only slowly, and cannot keep others out.
-//! 2. One password at a time is hashed, on a thread that may block. A name without a user costs the same.
-//! 3. A browser gets a random secret for its cookie. A program sends its password with each request, and gets a
-//!    session too, so that it is hashed only once. The table has only hashes of these secrets.
-//! 4. A session ends after [`SESSION_LIFETIME`], when its user is removed or gets another password, and when too
+//! 1. A browser gets a random secret for its cookie. A program sends its password with each request, and its login is
+//!    remembered too. The table has only hashes of these secrets.
+//! 2. A login ends after [`LOGIN_LIFETIME`], when its user is removed or gets another password, and when too
 //!    many newer ones exist.
-//! 5. A bearer token is checked with each request, and is not in the table. A browser that returns from the OIDC provider
-//!    gets a session of [`TOKEN_SESSION_MAX`].
+//! 3. A bearer token is checked with each request, and is not in the table. A browser that returns from the OIDC provider
+//!    gets a login of [`TOKEN_SESSION_MAX`].
 //!
-//! Sessions are in the memory of one node. A restart ends them.
+//! The table is in the memory of one node. A restart ends its logins.
+//!
+//! Not here: the check of a password, and the limits for guesses ([`Clients::log_in`]).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,29 +19,26 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tidelog_broker::{Broker, Hashing, Later, Principal, Random as _, SystemRandom};
+use tidelog_broker::{Random as _, Roles, SystemRandom};
 use tidelog_messages::protocol::{TokenError, TokenLogin};
-use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tokio::sync::{oneshot, watch};
+use tidelog_tls::scram::ScramHash;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::forms::Forms;
-use super::problem::{Problem, Refusal};
-use crate::log_lines::Lines;
-use crate::login_limiter::{LoginLimiter, LoginPermit};
-use crate::tokens::TOKEN_SESSION_MAX;
+use super::problem::Problem;
+use tidelog_server::Lines;
+use tidelog_server::session::{Clients, Login, LoginLimiter, SessionError};
+use tidelog_server::tokens::TOKEN_SESSION_MAX;
 
-pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-pub(super) const PASSWORD_BYTES_MAX: usize = 1024;
-/// Most sessions of one user. So nobody ends the sessions of others by logging in often.
-pub(super) const SESSIONS_PER_USER_MAX: usize = 32;
-const SESSIONS_MAX: usize = 1024;
-/// Attempts that are under way or have just failed. One address gets an eighth of them.
-const ATTEMPTS_MAX: usize = 128;
+pub(super) const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// Most logins of one user. So nobody ends the logins of others by logging in often.
+pub(super) const LOGINS_PER_USER_MAX: usize = 32;
+const LOGINS_MAX: usize = 1024;
+/// Logins at the provider that are under way or have just begun. One address gets an eighth of them.
+const SIGN_ONS_MAX: usize = 128;
 const PENALTY: Duration = Duration::from_secs(1);
-/// A program may begin with more requests than its address has places. The others wait for the first hash.
-const PLACE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Used forms that are stored for a session, and for all callers without one.
+/// Used forms that are stored for a login, and for all callers without one.
 const USED_FORMS_MAX: usize = 1 << 10;
 const SHARED_USED_FORMS_MAX: usize = 1 << 16;
 const HASH: ScramHash = ScramHash::Sha256;
@@ -53,29 +49,22 @@ pub(super) type Verified<'a> = BoxFuture<'a, Result<TokenLogin, TokenError>>;
 
 /// The logins of one listener.
 pub(super) struct Logins {
-    broker: Arc<Broker>,
+    clients: Arc<Clients>,
     lifetime: Duration,
-    /// Random key of the hashes in `sessions`.
+    /// Random key of the hashes in `logins`.
     key: [u8; 16],
-    sessions: Mutex<BTreeMap<Vec<u8>, Arc<Session>>>,
-    attempts: Arc<LoginLimiter>,
-    /// The same for logins at the provider, so that a slow one takes no place of a password.
+    table: Mutex<BTreeMap<Vec<u8>, Arc<KnownLogin>>>,
     sign_ons: Arc<LoginLimiter>,
-    hashing: Hashing,
-    /// Programs without a session take turns. So only one of their parallel first requests hashes the password.
-    first_requests: tokio::sync::Mutex<()>,
     /// The forms of callers without a login.
     forms: Forms,
     failures: Lines,
 }
 
 /// A login that has succeeded.
-pub(super) struct Session {
+pub(super) struct KnownLogin {
     pub(super) user: String,
-    /// Has the permissions of the user.
-    pub(super) broker: Arc<Broker>,
-    /// The keys that the password matched. `None` for a token.
-    keys: Option<ScramKeys>,
+    pub(super) login: Login,
+    clients: Arc<Clients>,
     /// Its key in the table.
     id: Vec<u8>,
     began: Instant,
@@ -84,59 +73,57 @@ pub(super) struct Session {
     is_over: watch::Sender<bool>,
 }
 
-impl Session {
+impl KnownLogin {
     pub(super) async fn ended(&self) {
         let mut is_over = self.is_over.subscribe();
         tokio::select! {
             // `self` has the sender, so this cannot fail.
             _ = is_over.wait_for(|is_over| *is_over) => {}
             () = tokio::time::sleep_until(self.began + self.lifetime) => {}
-            () = self.user_changed() => {}
+            _ = self.clients.revoked(&self.login) => {}
         }
     }
 
-    /// Completes once the name may belong to somebody else.
-    fn user_changed(&self) -> Later<()> {
-        match self.keys.clone() {
-            Some(keys) => self.broker.access().login_ended(self.user.clone(), keys),
-            None => self.broker.access().token_login_ended(self.user.clone()),
+    /// The roles in its token.
+    pub(super) fn roles(&self) -> Roles {
+        if let Login::Token(token) | Login::RenewedToken(token) = &self.login {
+            token.roles.clone()
+        } else {
+            Roles::new()
         }
     }
 }
 
 impl Logins {
-    pub(super) fn new(broker: Arc<Broker>) -> io::Result<Arc<Self>> {
-        Self::lasting(broker, SESSION_LIFETIME)
+    pub(super) fn new(clients: Arc<Clients>) -> io::Result<Arc<Self>> {
+        Self::lasting(clients, LOGIN_LIFETIME)
     }
 
-    pub(super) fn lasting(broker: Arc<Broker>, lifetime: Duration) -> io::Result<Arc<Self>> {
+    pub(super) fn lasting(clients: Arc<Clients>, lifetime: Duration) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
-            hashing: broker.access().hashing(1),
-            broker,
+            clients,
             lifetime,
             key: SystemRandom.number()?.to_le_bytes(),
-            first_requests: tokio::sync::Mutex::default(),
-            sessions: Mutex::default(),
-            attempts: LoginLimiter::new(ATTEMPTS_MAX),
-            sign_ons: LoginLimiter::new(ATTEMPTS_MAX),
+            table: Mutex::default(),
+            sign_ons: LoginLimiter::new(SIGN_ONS_MAX),
             forms: Forms::new(SystemRandom.number()?, SHARED_USED_FORMS_MAX),
             failures: Lines::default(),
         }))
     }
 
-    pub(super) fn forms<'a>(&'a self, session: Option<&'a Session>) -> &'a Forms {
-        session.map_or(&self.forms, |session| &session.forms)
+    pub(super) fn forms<'a>(&'a self, known: Option<&'a KnownLogin>) -> &'a Forms {
+        known.map_or(&self.forms, |known| &known.forms)
     }
 
-    /// Begins the session of a browser, and returns the secret for its cookie.
+    /// Begins the login of a browser, and returns the secret for its cookie.
     pub(super) async fn log_in(
         self: &Arc<Self>,
         from: IpAddr,
         user: String,
         password: String,
     ) -> Result<String, Problem> {
-        let keys = self.check(self.enter(from)?, from, &user, password).await?;
-        self.keep_for_browser(self.session(user, from, Some(keys), self.lifetime)?)
+        let login = self.clients.log_in(&user, &password, from).await?;
+        self.keep_for_browser(self.remembered(user, login, self.lifetime)?)
     }
 
     /// The same for a browser that returns from the OIDC provider. The penalty limits the requests that it causes there.
@@ -145,68 +132,63 @@ impl Logins {
         from: IpAddr,
         verified: Verified<'_>,
     ) -> Result<String, Problem> {
-        let place = self.sign_ons.enter(from).ok_or(Refusal::TooManyLogins)?;
+        let place = self.sign_ons.enter(from).ok_or(SessionError::TooManyLogins)?;
         tokio::spawn(tokio::time::sleep(PENALTY).map(|()| drop(place)).boxed());
-        let login = self.broker.access().admit_token(verified.await);
-        let session = Session { lifetime: TOKEN_SESSION_MAX, ..self.token_session(from, login)? };
-        tracing::info!(%from, user = session.user.as_str(), "a user has logged in to the console with single sign-on");
-        self.keep_for_browser(session)
+        let token = self.logged(from, self.clients.observer().access().admit_token(verified.await))?;
+        let known = self.remembered(token.user.clone(), Login::RenewedToken(token), TOKEN_SESSION_MAX)?;
+        tracing::info!(%from, user = known.user.as_str(), "a user has logged in to the console with single sign-on");
+        self.keep_for_browser(known)
     }
 
     /// The login of a request with a bearer token.
-    pub(super) async fn of_token(&self, from: IpAddr, token: &str) -> Result<Arc<Session>, Problem> {
-        self.token_session(from, self.broker.access().log_in_with_token(token).await).map(Arc::new)
+    pub(super) async fn of_token(&self, from: IpAddr, token: &str) -> Result<Arc<KnownLogin>, Problem> {
+        let token = self.logged(from, self.clients.observer().access().log_in_with_token(token).await)?;
+        let lifetime = Duration::from_millis(token.valid_ms).min(self.lifetime);
+        self.remembered(token.user.clone(), Login::Token(token), lifetime).map(Arc::new)
     }
 
-    fn token_session(&self, from: IpAddr, login: Result<TokenLogin, TokenError>) -> Result<Session, Problem> {
-        let TokenLogin { user, roles, valid_ms } = login.inspect_err(|reason| {
+    /// Logs why a token is refused.
+    fn logged(&self, from: IpAddr, login: Result<TokenLogin, TokenError>) -> Result<TokenLogin, TokenError> {
+        login.inspect_err(|reason| {
             if let Some(hidden) = self.failures.next() {
                 tracing::warn!(%from, %reason, hidden, "a login at admin HTTP has failed");
             }
-        })?;
-        let session = self.session(user, from, None, Duration::from_millis(valid_ms).min(self.lifetime))?;
-        session.broker.set_roles(roles);
-        Ok(session)
+        })
     }
 
-    /// The session with this secret, unless it has ended.
-    pub(super) fn of_browser(&self, secret: &str) -> Option<Arc<Session>> {
+    /// The login with this secret, unless it has ended.
+    pub(super) fn of_browser(&self, secret: &str) -> Option<Arc<KnownLogin>> {
         self.find(&self.id("cookie", secret))
     }
 
-    /// The session of a request that has user and password.
+    /// The login of a request that has user and password.
     pub(super) async fn of_program(
         self: &Arc<Self>,
         from: IpAddr,
         user: String,
         password: String,
-    ) -> Result<Arc<Session>, Problem> {
+    ) -> Result<Arc<KnownLogin>, Problem> {
         // Before the lookup, which would otherwise answer guesses without any limit.
-        let place = tokio::time::timeout(PLACE_WAIT_MAX, self.attempts.wait(from)).await;
-        let place = place.map_err(|_| Refusal::TooManyLogins)?;
+        let attempt = self.clients.begin_login(&user, from).await?;
         let id = self.id("basic", &format!("{user}:{password}"));
-        if let Some(session) = self.find(&id) {
-            return Ok(session);
+        if let Some(known) = self.find(&id) {
+            attempt.succeed();
+            return Ok(known);
         }
-        // A task of its own, so that a guess keeps its place if the client goes away.
-        let logins = Arc::clone(self);
-        let login = async move {
-            let _turn = logins.first_requests.lock().await;
-            if let Some(session) = logins.find(&id) {
-                return Ok(session);
-            }
-            let keys = logins.check(place, from, &user, password).await?;
-            Ok(logins.keep(id, logins.session(user, from, Some(keys), logins.lifetime)?))
-        };
-        tokio::spawn(login.boxed()).await.map_err(Problem::bug)?
+        let login = Box::pin(attempt.check(&password)).await?;
+        // A parallel request may have logged in meanwhile.
+        match self.find(&id) {
+            Some(known) => Ok(known),
+            None => Ok(self.keep(id, self.remembered(user, login, self.lifetime)?)),
+        }
     }
 
-    pub(super) fn end(&self, session: &Arc<Session>) {
-        let mut sessions = self.sessions();
-        if sessions.get(&session.id).is_some_and(|known| Arc::ptr_eq(known, session)) {
-            sessions.remove(&session.id);
+    pub(super) fn end(&self, known: &Arc<KnownLogin>) {
+        let mut table = self.table();
+        if table.get(&known.id).is_some_and(|listed| Arc::ptr_eq(listed, known)) {
+            table.remove(&known.id);
         }
-        session.is_over.send_replace(true);
+        known.is_over.send_replace(true);
     }
 
     /// Hashes a password when it is the caller's turn.
@@ -214,112 +196,75 @@ impl Logins {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        self.hashing.run(work).await.ok_or_else(|| Problem::bug(HASHING_ENDED))
+        self.clients.hash(work).await.ok_or_else(|| Problem::bug(HASHING_ENDED))
     }
 
-    fn enter(&self, from: IpAddr) -> Result<LoginPermit, Refusal> {
-        self.attempts.enter(from).ok_or(Refusal::TooManyLogins)
-    }
-
-    /// Returns the keys of the user if the password is right.
-    async fn check(
-        self: &Arc<Self>,
-        place: LoginPermit,
-        from: IpAddr,
-        user: &str,
-        password: String,
-    ) -> Result<ScramKeys, Problem> {
-        let users = self.broker.access().users().filter(|_| !self.broker.is_cut_off());
-        let found = users.ok_or(Refusal::UsersUnconfirmed)?.find_any(user);
-        let ((answer, answered), logins) = (oneshot::channel(), Arc::clone(self));
-        tokio::spawn(async move {
-            let fits = password.len() <= PASSWORD_BYTES_MAX;
-            let is_right = if fits { logins.hashing.matches(&found, password).await } else { Some(false) };
-            let matched = match is_right {
-                Some(true) => Ok(found.keys),
-                Some(false) => Err(Refusal::WrongPassword.into()),
-                None => Err(Problem::bug(HASHING_ENDED)),
-            };
-            let has_failed = matched.is_err();
-            let place = has_failed.then_some(place);
-            drop(answer.send(matched));
-            if has_failed {
-                // Without the name, because people sometimes type a password in its place.
-                if let Some(hidden) = logins.failures.next() {
-                    tracing::warn!(%from, hidden, "a login at admin HTTP has failed: the user or the password is wrong");
-                }
-                tokio::time::sleep(PENALTY).await;
-            }
-            drop(place);
-        });
-        answered.await.map_err(Problem::bug)?
-    }
-
-    /// A session that is not in the table.
-    fn session(
-        &self,
-        user: String,
-        from: IpAddr,
-        keys: Option<ScramKeys>,
-        lifetime: Duration,
-    ) -> Result<Session, Problem> {
-        let forms = Forms::new(SystemRandom.number().map_err(Problem::bug)?, USED_FORMS_MAX);
-        let broker = self.broker.serve_from(Principal::User(user.clone()), Some((from, 0).into()));
-        let is_over = watch::Sender::new(false);
-        Ok(Session { user, broker, keys, id: Vec::new(), began: Instant::now(), lifetime, forms, is_over })
+    /// A login that is not in the table.
+    fn remembered(&self, user: String, login: Login, lifetime: Duration) -> Result<KnownLogin, Problem> {
+        Ok(KnownLogin {
+            user,
+            login,
+            clients: Arc::clone(&self.clients),
+            id: Vec::new(),
+            began: Instant::now(),
+            lifetime,
+            forms: Forms::new(SystemRandom.number().map_err(Problem::bug)?, USED_FORMS_MAX),
+            is_over: watch::Sender::new(false),
+        })
     }
 
     /// Returns the secret for the cookie.
-    fn keep_for_browser(self: &Arc<Self>, session: Session) -> Result<String, Problem> {
+    fn keep_for_browser(self: &Arc<Self>, known: KnownLogin) -> Result<String, Problem> {
         let secret = format!("{:032x}", SystemRandom.number().map_err(Problem::bug)?);
-        self.keep(self.id("cookie", &secret), session);
+        self.keep(self.id("cookie", &secret), known);
         Ok(secret)
     }
 
-    fn keep(self: &Arc<Self>, id: Vec<u8>, session: Session) -> Arc<Session> {
-        let session = Arc::new(Session { id: id.clone(), ..session });
-        let mut sessions = self.sessions();
-        let own: Vec<_> = sessions.values().filter(|other| other.user == session.user).collect();
-        let oldest = if own.len() >= SESSIONS_PER_USER_MAX {
+    fn keep(self: &Arc<Self>, id: Vec<u8>, known: KnownLogin) -> Arc<KnownLogin> {
+        let known = Arc::new(KnownLogin { id: id.clone(), ..known });
+        let mut table = self.table();
+        let own: Vec<_> = table.values().filter(|other| other.user == known.user).collect();
+        let oldest = if own.len() >= LOGINS_PER_USER_MAX {
             own.into_iter().min_by_key(|other| other.began)
         } else {
-            sessions.values().min_by_key(|other| other.began).filter(|_| sessions.len() >= SESSIONS_MAX)
+            table.values().min_by_key(|other| other.began).filter(|_| table.len() >= LOGINS_MAX)
         };
         if let Some(oldest) = oldest.cloned() {
-            sessions.remove(&oldest.id);
+            table.remove(&oldest.id);
             oldest.is_over.send_replace(true);
         }
-        sessions.insert(id, Arc::clone(&session));
-        drop(sessions);
-        tokio::spawn(Arc::clone(self).end_in_time(Arc::clone(&session)));
-        session
+        table.insert(id, Arc::clone(&known));
+        drop(table);
+        tokio::spawn(Arc::clone(self).end_in_time(Arc::clone(&known)));
+        known
     }
 
-    /// Ends the event streams of a session, and frees its memory, without waiting for its next request.
-    async fn end_in_time(self: Arc<Self>, session: Arc<Session>) {
+    /// Ends the event streams of a login, and frees its memory, without waiting for its next request.
+    async fn end_in_time(self: Arc<Self>, known: Arc<KnownLogin>) {
         tokio::select! {
-            () = session.ended() => {}
-            () = self.broker.stopped() => {}
+            () = known.ended() => {}
+            () = self.clients.observer().stopped() => {}
         }
-        self.end(&session);
+        self.end(&known);
     }
 
-    fn find(&self, id: &[u8]) -> Option<Arc<Session>> {
-        let session = self.sessions().get(id).cloned()?;
-        // The session's own task may not have seen the newest catalogue yet.
-        let has_changed = tokio::task::unconstrained(session.user_changed()).now_or_never().is_some();
-        if has_changed || session.began.elapsed() >= session.lifetime {
-            self.end(&session);
+    fn find(&self, id: &[u8]) -> Option<Arc<KnownLogin>> {
+        let known = self.table().get(id).cloned()?;
+        // The login's own task may not have seen the newest catalogue yet.
+        let has_changed =
+            tokio::task::unconstrained(self.clients.revoked(&known.login)).now_or_never().is_some();
+        if has_changed || known.began.elapsed() >= known.lifetime {
+            self.end(&known);
             return None;
         }
-        Some(session)
+        Some(known)
     }
 
     fn id(&self, kind: &str, secret: &str) -> Vec<u8> {
         HASH.hmac(&self.key, format!("{kind} {secret}").as_bytes())
     }
 
-    fn sessions(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Arc<Session>>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Arc<KnownLogin>>> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,41 +1,65 @@
-//! The places of requests that stay open: event streams, and requests that wait.
+//! The places of requests whose connection the listener never closes for a new one.
 //!
-//! The listener never closes their connections for new ones. So there are fewer places than connections, and each
-//! principal gets only a share of them. That also holds for administrators, whose applications would otherwise take the
-//! console away from all operators. Callers without a login count as `anonymous`.
+//! There are fewer places than connections, so a health check always finds a connection to take over. Each principal gets
+//! only a share of the places. That also holds for administrators, whose applications would otherwise take the console away
+//! from all operators. Callers without a login count as `anonymous`.
+//!
+//! | a request that | takes one of |
+//! |---|---|
+//! | may read records or change something | half as many places as connections, until its answer is sent |
+//! | waits, or is an event stream | a third as many, in addition or instead |
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use tidelog_broker::{Broker, Budget, InUse, Principal, Share};
+use tidelog_wire::lengths::wide;
 
 use super::problem::Refusal;
 
-/// The places of a listener.
-pub(super) const PLACES_MAX: u64 = 64;
-
 #[derive(Clone)]
-pub(super) struct Places(Arc<Budget>);
+pub(super) struct Places {
+    requests: Arc<Budget>,
+    streams: Arc<Budget>,
+    streams_max: u64,
+}
 
 impl Places {
-    pub(super) fn new(broker: &Broker) -> Self {
-        let task =
+    /// The places of a listener with so many `connections`.
+    pub(super) fn new(broker: &Broker, connections: usize) -> Self {
+        let of_requests =
+            "let the HTTP clients of this principal send fewer requests at a time, or raise `limits.memory`";
+        let of_streams =
             "close event streams and pages of the console, or spread the clients of HTTP over more nodes";
-        Self(broker.budget("event streams and waiting requests of HTTP", PLACES_MAX, task))
+        let streams_max = wide(connections / 3);
+        Self {
+            requests: broker.budget("open requests of HTTP", wide(connections / 2), of_requests),
+            streams: broker.budget("event streams and waiting requests of HTTP", streams_max, of_streams),
+            streams_max,
+        }
     }
 
-    pub(super) fn take(&self, user: Option<&str>) -> Result<Share, Refusal> {
-        let principal = user.map_or(Principal::Anonymous, |name| Principal::User(name.to_owned()));
-        let mut place = self.0.share(Some(&principal));
-        place.resize(1).map_err(|InUse { max, .. }| Refusal::TooManyStreams { max, all: PLACES_MAX })?;
-        Ok(place)
+    pub(super) fn take_for_request(&self, user: Option<&str>) -> Result<Share, Refusal> {
+        take(&self.requests, user).map_err(|InUse { max, .. }| Refusal::TooManyRequests { max })
+    }
+
+    pub(super) fn take_for_stream(&self, user: Option<&str>) -> Result<Share, Refusal> {
+        take(&self.streams, user)
+            .map_err(|InUse { max, .. }| Refusal::TooManyStreams { max, all: self.streams_max })
     }
 }
 
-/// The place of one connection, if it has one.
+fn take(places: &Arc<Budget>, user: Option<&str>) -> Result<Share, InUse> {
+    let principal = user.map_or(Principal::Anonymous, |name| Principal::User(name.to_owned()));
+    let mut place = places.share(Some(&principal));
+    place.resize(1).map(|()| place)
+}
+
+/// The places of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Place {
     stream: OnceLock<Share>,
-    wait: Mutex<Weak<Share>>,
+    /// That of its request, and that of the request's wait.
+    held: Mutex<Vec<Weak<Share>>>,
 }
 
 impl Place {
@@ -45,9 +69,11 @@ impl Place {
     }
 
     /// Keeps `place` until the result is dropped.
-    pub(super) fn begin_wait(&self, place: Share) -> Arc<Share> {
+    pub(super) fn hold(&self, place: Share) -> Arc<Share> {
         let place = Arc::new(place);
-        *self.wait.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&place);
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        held.retain(|place| place.strong_count() > 0);
+        held.push(Arc::downgrade(&place));
         place
     }
 
@@ -56,6 +82,7 @@ impl Place {
     }
 
     pub(super) fn is_taken(&self) -> bool {
-        self.is_stream() || self.wait.lock().unwrap_or_else(PoisonError::into_inner).strong_count() > 0
+        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_stream() || held.iter().any(|place| place.strong_count() > 0)
     }
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorCode, ErrorReply, RequestError, Retry, TokenError, as_cause};
 use tidelog_operations::OperationError;
+use tidelog_server::SessionError;
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,19 +39,6 @@ pub(crate) enum Refusal {
     )]
     UnknownHost { host: String },
     #[error(
-        "E2250 this request needs a login; nothing was done: log in as a user of the cluster, whom `tidelog user set` creates"
-    )]
-    LoginNeeded,
-    #[error("E2251 the user or the password is wrong; nothing was done: check both, then log in again")]
-    WrongPassword,
-    #[error("E2252 too many logins are under way or have just failed; nothing was done: retry in a second")]
-    TooManyLogins,
-    #[error(
-        "E2253 this node cannot confirm its users with a majority; nothing was done: use another node, or run \
-         `tidelog health`, which needs no login"
-    )]
-    UsersUnconfirmed,
-    #[error(
         "E2254 the request comes from a page of another site ({found}); nothing was done: open the console at its own address"
     )]
     CrossSite { found: String },
@@ -66,10 +54,10 @@ pub(crate) enum Refusal {
     )]
     TooLarge { max: usize },
     #[error(
-        "E2183 the open requests of this user would have {used} bytes, but its share on this node is {max}; nothing was \
-         done: retry in a second, and send fewer large requests at a time"
+        "E2757 this user has its share of {max} open requests on this node; nothing was done: retry in a second, send fewer \
+         requests at a time, or raise `limits.memory`"
     )]
-    TooManyBytes { used: u64, max: u64 },
+    TooManyRequests { max: u64 },
     #[error("E2258 there is no {what}; nothing was done: {next}")]
     Missing { what: String, next: &'static str },
     #[error(
@@ -140,11 +128,8 @@ impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         let status = match &refusal {
             Refusal::UnknownHost { .. } => StatusCode::MISDIRECTED_REQUEST,
-            Refusal::LoginNeeded | Refusal::WrongPassword => StatusCode::UNAUTHORIZED,
-            Refusal::TooManyLogins | Refusal::TooManyBytes { .. } | Refusal::TooManyStreams { .. } => {
-                StatusCode::TOO_MANY_REQUESTS
-            }
-            Refusal::UsersUnconfirmed | Refusal::Store { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Refusal::TooManyRequests { .. } | Refusal::TooManyStreams { .. } => StatusCode::TOO_MANY_REQUESTS,
+            Refusal::Store { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Refusal::CrossSite { .. } | Refusal::StaleForm => StatusCode::FORBIDDEN,
             Refusal::Malformed { status, .. } => *status,
             Refusal::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -156,7 +141,24 @@ impl From<Refusal> for Problem {
             Refusal::PartlyAcknowledged { cause, .. } => cause.status,
             Refusal::TlsNeeded => StatusCode::BAD_REQUEST,
         };
-        Self { status, message: refusal.to_string(), login_helps: status == StatusCode::UNAUTHORIZED }
+        Self { status, message: refusal.to_string(), login_helps: false }
+    }
+}
+
+impl From<SessionError> for Problem {
+    fn from(error: SessionError) -> Self {
+        let status = match error {
+            SessionError::Broker(reply) => return reply.into(),
+            SessionError::LoginNeeded | SessionError::WrongPassword | SessionError::Revoked(_) => {
+                StatusCode::UNAUTHORIZED
+            }
+            SessionError::TooManyLogins
+            | SessionError::TooManyBytes { .. }
+            | SessionError::NoMemory { .. }
+            | SessionError::TooManyConnections(_) => StatusCode::TOO_MANY_REQUESTS,
+            SessionError::UsersUnconfirmed | SessionError::Stopped => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self { status, message: error.to_string(), login_helps: status == StatusCode::UNAUTHORIZED }
     }
 }
 

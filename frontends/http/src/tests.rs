@@ -20,9 +20,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::api::routes::{PROMETHEUS, ROUTES};
-use super::listener::{CONNECTIONS_MAX, HEADERS_MAX};
+use super::listener::HEADERS_MAX;
 use super::*;
-use client::{Answer, Client, Served, ask, ask_as, parsed, serve};
+use client::{Answer, CONNECTIONS_MAX, Client, PLACES_MAX, Served, ask, ask_as, clients, parsed, serve};
 
 #[tokio::test]
 async fn a_node_is_alive_before_it_is_ready_and_ready_once_every_group_has_a_leader() {
@@ -136,7 +136,8 @@ async fn the_listener_for_probes_has_nothing_else_and_needs_no_login() {
     let (listener, address) = client::bound("0.0.0.0");
     let (broker, routes) = (node.broker(tidelog_broker::test_node::LIMITS), api::router(Purpose::Probes));
     let _front_end =
-        AdminFrontEnd::serve(broker, listener, AdminSettings::default(), Purpose::Probes, routes).unwrap();
+        AdminFrontEnd::serve(clients(&broker), listener, AdminSettings::default(), Purpose::Probes, routes)
+            .unwrap();
     let headers = "Host: any.example\r\nAuthorization: Bearer of-a-scraper\r\n";
     for path in ["/healthz", "/readyz", "/metrics"] {
         assert_eq!(ask_as(headers, address, "GET", path).await.status, 200, "{path}");

@@ -36,7 +36,7 @@ use tidelog_messages::kafka::{
 use super::brokers;
 use super::connection::{Broken, Client, Reply};
 use super::throttling::{self, Admission};
-use crate::budget::ResponseBudget;
+use tidelog_server::session::ResponseBudget;
 
 /// The APIs with record batches, which [`begin`] answers itself. The node also serves and advertises those in the tables
 /// of [`answers`]. A request of another API closes the connection, as in Kafka.
@@ -106,14 +106,14 @@ pub(super) async fn begin(
         let later = Box::pin(async move {
             let mut response = answer.await;
             if !is_silent {
-                response.throttle_time_ms = throttling::time_ms(&client.meter, &admission);
+                response.throttle_time_ms = throttling::time_ms(client.session.meter(), &admission);
                 return reply(&header, &Response::Produce(response), None);
             }
             // A closed connection is the only way to report a failed batch.
             match produce::first_error(&response).map(Broken::Unacknowledged) {
                 None => Reply::Nothing,
                 // A full close would drop the requests that wait behind this one.
-                Some(broken) if is_held && client.broker.may_write() => Reply::CloseSending(broken),
+                Some(broken) if is_held && client.broker().may_write() => Reply::CloseSending(broken),
                 Some(broken) => Reply::Close(broken),
             }
         });
@@ -121,7 +121,7 @@ pub(super) async fn begin(
     }
     let later = Box::pin(async move {
         if let Request::Fetch(mut request) = request {
-            throttling::limit(&client.meter, &admission, &mut request);
+            throttling::limit(client.session.meter(), &admission, &mut request);
             let (mut response, budget) = if matches!(admission, Admission::Postponed) {
                 (fetch::postponed(&client, version, &request).await, None)
             } else {
@@ -129,15 +129,15 @@ pub(super) async fn begin(
             };
             let batches =
                 response.responses.iter().flat_map(|topic| &topic.partitions).map(|found| &found.records);
-            response.throttle_time_ms = throttling::settle(&client.meter, &mut admission, batches);
+            response.throttle_time_ms = throttling::settle(client.session.meter(), &mut admission, batches);
             return reply(&header, &Response::Fetch(response), budget);
         }
         if let Request::ShareFetch(mut request) = request {
-            throttling::limit_shared(&client.meter, &admission, &mut request);
+            throttling::limit_shared(client.session.meter(), &admission, &mut request);
             let (mut response, budget) = Box::pin(share::fetch::answer(&client, version, request)).await;
             let batches =
                 response.responses.iter().flat_map(|topic| &topic.partitions).map(|found| &found.records);
-            response.throttle_time_ms = throttling::settle(&client.meter, &mut admission, batches);
+            response.throttle_time_ms = throttling::settle(client.session.meter(), &mut admission, batches);
             return reply(&header, &Response::ShareFetch(response), budget);
         }
         // Boxed, so that each fetch need not copy the largest state of any request.
@@ -211,7 +211,7 @@ fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBud
 answers! {
     /// Answers the requests that no other table has.
     async fn answer(client: &Client, version: i16, request: Request) {
-        let broker = &client.broker;
+        let broker = client.broker();
         match request {
             ApiVersions(asked) => {
                 client.introduce(&asked);
@@ -248,7 +248,7 @@ answers! {
 
 /// Passes a request without record batches to the table that has its API. `None` if the API is not served.
 async fn dispatch(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
-    let (broker, api, version) = (&client.broker, request.api(), header.version);
+    let (broker, api, version) = (client.broker(), request.api(), header.version);
     if APIS.contains(&api) {
         return Box::pin(answer(client, version, request)).await;
     }

@@ -9,11 +9,11 @@ use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::{LogId, NodeId};
 
 use super::connection::Client;
-use crate::listeners::{ByListener, ListenerName};
+use tidelog_server::config::{ByListener, ListenerName};
 
 /// The brokers that a client should use.
 pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<NodeEndpoint> {
-    let gone = client.broker.cluster().gone_nodes();
+    let gone = client.broker().cluster().gone_nodes();
     let mut brokers = reachable(nodes, &client.listener.name);
     brokers.retain(|broker| !u64::try_from(broker.node_id).is_ok_and(|id| gone.contains(&NodeId(id))));
     brokers
@@ -46,7 +46,7 @@ pub(super) fn number_of(node: NodeId) -> i32 {
 
 /// The host and port of a node, as the client reaches it.
 pub(super) fn address_of(client: &Client, node: NodeId) -> Option<(String, i32)> {
-    let nodes = client.broker.cluster().metadata(Some(&[])).ok()?.nodes;
+    let nodes = client.broker().cluster().metadata(Some(&[])).ok()?.nodes;
     let id = i32::try_from(node.get()).ok()?;
     let found = reachable(&nodes, &client.listener.name).into_iter().find(|node| node.node_id == id)?;
     Some((found.host, found.port))
@@ -73,7 +73,7 @@ pub(super) fn endpoints<'a>(
     if named.is_empty() {
         return Vec::new();
     }
-    let nodes = client.broker.cluster().metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
+    let nodes = client.broker().cluster().metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
     reachable(&nodes, &client.listener.name)
         .into_iter()
         .filter(|node| named.contains(&node.node_id))

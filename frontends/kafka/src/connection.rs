@@ -28,7 +28,6 @@
 //! | has a batch with `acks=0` that fails, and has had no quota or may write to no channel | closes the connection, and counts it as broken |
 //! | holds a part of the memory for requests or responses without progress | closes the connection, and counts it as broken |
 
-use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -38,8 +37,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::kafka::{ApiKey, ApiVersionsRequest, DecodeError};
-use tidelog_messages::protocol::{ClientProtocol, TokenLogin};
-use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
+use tidelog_messages::protocol::ClientProtocol;
+use tidelog_tls::{HandshakeError, HostCredentials};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -47,18 +46,19 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, Intercepted, LoggedIn, TokenSession, User, login};
-use super::seldom::seldom;
-use super::sessions::Session;
+use super::sessions::Session as FetchSession;
 use super::share_sessions::ShareSession;
 use super::socket::{Layered, Socket};
 use super::throttling::{Throttle, arrival_of_head, is_unanswered};
 use super::{Listener, Shared, apis};
-use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
-use crate::connections::ShareInUse;
-use crate::listeners::Security;
-use crate::login_limiter::LoginPermit;
 use tidelog_broker::{
-    Broker, Later, ListedConnection, Meter, Principal, ProducePipeline, TransactionSession, ZoneReads,
+    Broker, Later, ListedConnection, Principal, ProducePipeline, TransactionSession, ZoneReads,
+};
+use tidelog_server::config::Security;
+use tidelog_server::session::seldom;
+use tidelog_server::session::{
+    Authority, Ended, Login, LoginPermit, RequestShare, ResponseBudget, Revocation, Session, ShareInUse,
+    Stalled,
 };
 
 /// Longest time between two requests. Kafka's limit is the same.
@@ -70,18 +70,16 @@ const FAREWELL_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) shared: Arc<Shared>,
-    /// The broker, with the permissions of this client.
-    pub(super) broker: Arc<Broker>,
+    /// What it may do and use.
+    pub(super) session: Session,
     /// The listener that the client connected to.
     pub(super) listener: Arc<Listener>,
     /// Its address.
     pub(super) from: SocketAddr,
-    /// Memory for the batches of its answers.
-    pub(super) budget: Arc<ConnectionBudget>,
     /// Number of fetches so far.
     pub(super) fetches: AtomicUsize,
     /// Its fetch session.
-    pub(super) session: Mutex<Option<Session>>,
+    pub(super) fetch_session: Mutex<Option<FetchSession>>,
     /// The share session that it has opened last.
     pub(super) share_session: std::sync::Mutex<Option<Arc<ShareSession>>>,
     /// Whether it has closed its side of the connection.
@@ -96,8 +94,6 @@ pub(super) struct Client {
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its entry in the list of connections.
     pub(super) listed: ListedConnection,
-    /// Its quotas.
-    pub(super) meter: Meter,
     /// Its produce requests.
     pub(super) pipeline: Arc<ProducePipeline>,
     /// The transactions that it has seen open.
@@ -105,6 +101,11 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// The broker, with the permissions of this client.
+    pub(super) const fn broker(&self) -> &Arc<Broker> {
+        self.session.broker()
+    }
+
     /// Takes the name of the client's software.
     ///
     /// librdkafka repeats no batch once its application aborts, and yet waits for it. So a demand to repeat one would stall
@@ -165,8 +166,8 @@ pub(super) enum Broken {
     UnknownUsers,
     #[error("the client sent a request before its login; check that it uses SASL")]
     BeforeLogin,
-    #[error("its user was removed, or has a new password")]
-    LoginEnded,
+    #[error(transparent)]
+    LoginEnded(Revocation),
     #[error("the session of its token has ended")]
     SessionExpired,
     #[error("its token may be good: {0}")]
@@ -188,6 +189,16 @@ pub(super) enum End {
 impl From<io::Error> for End {
     fn from(_: io::Error) -> Self {
         Self::Gone
+    }
+}
+
+impl From<Ended> for End {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Revoked(Revocation::Certificate(reason)) => Self::Denied(Denied::Certificate(reason)),
+            Ended::Revoked(revocation) => Broken::LoginEnded(revocation).into(),
+            Ended::Stalled(stalled) => Broken::Holding(stalled).into(),
+        }
     }
 }
 
@@ -245,22 +256,22 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
     // An error in an answer would not help: clients keep asking a node for as long as it answers.
     let ended = tokio::select! {
         biased;
-        () = seldom(shared.broker.cut_off()) => Err(Broken::CutOff.into()),
+        () = seldom(shared.observer.cut_off()) => Err(Broken::CutOff.into()),
         ended = served => ended,
     };
     match ended {
         Ok(()) | Err(End::Gone) => {}
         // The client has done nothing wrong, and the node logs the cause once.
         Err(End::Broken(Broken::CutOff)) => {
-            shared.broker.counts().kafka_connections_refused.inc();
+            shared.observer.counts().kafka_connections_refused.inc();
         }
         // Some clients never log in again, but reconnect.
         Err(End::Broken(Broken::SessionExpired)) => {
-            shared.broker.counts().kafka_sessions_expired.inc();
+            shared.observer.counts().kafka_sessions_expired.inc();
         }
         Err(End::Broken(error)) => report_broken(&shared, from, &error),
         Err(End::Denied(reason)) => {
-            shared.broker.counts().kafka_logins_failed.inc();
+            shared.observer.counts().kafka_logins_failed.inc();
             if let Some(hidden) = shared.denials.next() {
                 tracing::warn!(%from, %reason, hidden, "a Kafka client could not log in");
             }
@@ -269,7 +280,7 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
 }
 
 fn report_broken(shared: &Shared, from: SocketAddr, error: &Broken) {
-    shared.broker.counts().kafka_connections_broken.inc();
+    shared.observer.counts().kafka_connections_broken.inc();
     if let Some(hidden) = shared.lines.next() {
         tracing::info!(%from, %error, hidden, "the connection of a Kafka client is closed");
     }
@@ -280,7 +291,7 @@ async fn serve_encrypted(
     credentials: &HostCredentials,
     arrival: Arrival,
 ) -> Result<(), End> {
-    let broker = Arc::clone(&arrival.shared.broker);
+    let broker = Arc::clone(&arrival.shared.observer);
     // Boxed, as the login is: the connection would keep the space of their states.
     let handshake = Box::pin(async {
         match arrival.listener.security {
@@ -303,19 +314,12 @@ async fn serve_encrypted(
     };
     let (stream, user) = enter(&arrival, accepting).await?;
     let mut stream = &Layered::new(stream, |stream| stream.get_ref().0);
-    let certificate = user.as_ref().map(|user| user.certificate.clone());
-    let certificate_ended = async {
-        let Some(certificate) = &certificate else { return pending().await };
-        tokio::select! {
-            error = broker.access().certificate_revoked(certificate) => error,
-            error = credentials.distrusted(certificate) => error,
-        }
-    };
-    let ended = tokio::select! {
-        biased;
-        error = seldom(certificate_ended) => Err(End::Denied(Denied::Certificate(error.to_string()))),
-        ended = converse(stream, stream, arrival, user) => ended,
-    };
+    let certified = user.map(|user| Login::Certificate {
+        holder: Some(Principal::User(user.name)),
+        certificate: user.certificate,
+        authority: Authority::Listener(credentials.clone()),
+    });
+    let ended = converse(stream, stream, arrival, certified).await;
     // Without this, some clients report that the connection was cut off.
     drop(timeout(FAREWELL_MAX, stream.shutdown()).await);
     ended
@@ -324,67 +328,55 @@ async fn serve_encrypted(
 /// Limits the time of a client that has not logged in. Ends at once if the node stops.
 async fn enter<T>(arrival: &Arrival, entering: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     let mut finishing = arrival.shared.finishing.subscribe();
-    let slow = || Broken::SlowLogin(arrival.shared.settings.limits.hello);
+    let slow = || Broken::SlowLogin(arrival.shared.clients.limits().hello);
     tokio::select! {
         entered = timeout_at(arrival.login_until, entering) => entered.unwrap_or_else(|_| Err(slow().into())),
         _ = finishing.wait_for(|finishing| *finishing) => Err(End::Gone),
     }
 }
 
-/// Returns who the client is, the end of that login, and what its token says. `user` is the holder of its certificate.
+/// Returns what the client has proven. `certified` is the login of its certificate.
 async fn identify<R: Socket, W: AsyncWrite + Unpin>(
     arrival: &Arrival,
     read: &mut FrameReader<R>,
     out: &mut Outbox<W>,
     software: &mut ApiVersionsRequest,
-    user: Option<CertifiedUser>,
-) -> Result<(Principal, Later<()>, Option<TokenLogin>), End> {
+    certified: Option<Login>,
+) -> Result<Login, End> {
     if !arrival.listener.security.has_passwords() {
-        // The cluster does not know the users who have certificates.
-        let never: Later<()> = Box::pin(pending());
-        return Ok((user.map_or(Principal::Anonymous, |user| Principal::User(user.name)), never, None));
+        return Ok(certified.unwrap_or(Login::Anonymous));
     }
-    let access = arrival.shared.broker.access();
     Ok(match enter(arrival, Box::pin(login(arrival, read, out, software))).await? {
-        LoggedIn::Password(User { name, keys }) => {
-            (Principal::User(name.clone()), access.login_ended(name, keys), None)
-        }
-        LoggedIn::Token(login) => {
-            (Principal::User(login.user.clone()), access.token_login_ended(login.user.clone()), Some(login))
-        }
+        LoggedIn::Password(User { name, keys }) => Login::Password { user: name, keys },
+        LoggedIn::Token(token) => Login::RenewedToken(token),
     })
 }
 
-/// Lets the client log in, and then serves its requests. `user` is the holder of its certificate.
+/// Lets the client log in, and then serves its requests. `certified` is the login of its certificate.
 async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     read: R,
     write: W,
     arrival: Arrival,
-    user: Option<CertifiedUser>,
+    certified: Option<Login>,
 ) -> Result<(), End> {
-    let certificate = user.as_ref().map(|user| user.certificate.id);
-    let limits = arrival.shared.settings.limits;
-    let (mut read, mut out) = (FrameReader::new(read, limits.stall), Outbox::new(write, limits));
+    let limits = *arrival.shared.clients.limits();
+    let mut read = FrameReader::new(read, limits.stall);
+    let mut out = Outbox::new(write, limits);
     let mut software = ApiVersionsRequest::default();
-    let (principal, login_ended, token) =
-        identify(&arrival, &mut read, &mut out, &mut software, user).await?;
+    let login = identify(&arrival, &mut read, &mut out, &mut software, certified).await?;
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
-    let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
-    let broker = shared.broker.serve_from(principal, Some(from)).with_certificate(certificate);
-    let session = token.map(|login| Box::new(TokenSession::begin(&broker, login)));
-    let _share = shared.connections.count_for(&broker).map_err(Broken::from)?;
-    let response_budget = ConnectionBudget::new(limits.bytes, &shared.budget, broker.limited_client());
+    let token =
+        if let Login::RenewedToken(token) = &login { Some(Box::new(TokenSession::new(token))) } else { None };
+    let session = shared.clients.open(login, from).map_err(Broken::from)?;
     let client = Arc::new(Client {
-        listed: broker.list_connection(ClientProtocol::Kafka, from),
-        meter: broker.access().meter(),
-        pipeline: broker.records().pipeline(),
-        broker,
+        listed: session.broker().list_connection(ClientProtocol::Kafka, from),
+        pipeline: session.broker().records().pipeline(),
+        session,
         listener,
         from,
-        budget: response_budget,
         fetches: AtomicUsize::new(0),
-        session: Mutex::default(),
+        fetch_session: Mutex::default(),
         share_session: std::sync::Mutex::default(),
         has_closed: watch::Sender::new(false),
         is_misdirected: AtomicBool::new(false),
@@ -398,7 +390,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let mut throttle = Throttle::new(client.shared.draining.clone());
     let reading = async {
-        match read_requests(&client, &memory, &mut throttle, session, read, queue).await {
+        match read_requests(&client, &mut throttle, token, read, queue).await {
             // The node may still have to propose one of its batches again.
             Err(End::Gone) if client.pipeline.cannot_retry() => {
                 client.has_closed.send_replace(true);
@@ -408,47 +400,36 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         }
     };
     let mut writing = pin!(write_answers(&client, out, unanswered));
-    let mut stalled = pin!(seldom(until_stalled(&client, &memory)));
+    let mut ended = pin!(seldom(client.session.ended()));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
             Ok(()) => tokio::select! {
                 written = writing => written,
-                stalled = stalled => Err(Broken::Holding(stalled).into()),
+                ended = ended => Err(ended.into()),
             },
             Err(end) => Err(end),
         },
         written = &mut writing => written,
-        stalled = &mut stalled => Err(Broken::Holding(stalled).into()),
-        () = seldom(login_ended) => Err(Broken::LoginEnded.into()),
-    }
-}
-
-/// Completes when a request or an answer holds memory of the node without progress.
-async fn until_stalled(client: &Client, memory: &ConnectionRequests) -> Stalled {
-    let limits = &client.shared.settings.limits;
-    tokio::select! {
-        stalled = memory.stalled(limits.stall) => stalled,
-        stalled = client.budget.stalled(limits.stall, limits.answer_longest()) => stalled,
+        ended = &mut ended => Err(ended.into()),
     }
 }
 
 /// Reads requests and starts them, until the client closes its side or the node stops.
 async fn read_requests<R: Socket>(
     client: &Arc<Client>,
-    memory: &ConnectionRequests,
     throttle: &mut Throttle,
     mut session: Option<Box<TokenSession>>,
     mut read: FrameReader<R>,
     queue: mpsc::Sender<Outgoing>,
 ) -> Result<(), End> {
-    let limits = client.shared.settings.limits;
+    let limits = *client.shared.clients.limits();
     let mut finishing = client.shared.finishing.subscribe();
     let mut finished = pin!(seldom(async { drop(finishing.wait_for(|finishing| *finishing).await) }));
     let mut idle = pin!(sleep(IDLE_MAX));
-    let threads = client.shared.threads.of(client.broker.limited_client());
-    let is_crowded = || client.shared.connections.free() <= limits.connections / 4;
-    let is_crowded = client.broker.limited_client().is_none().then_some(is_crowded);
+    let threads = client.session.threads();
+    let is_crowded = || client.shared.clients.free_places() <= limits.connections / 4;
+    let is_crowded = client.broker().limited_client().is_none().then_some(is_crowded);
     // Fails if the answers have ended, which reports the reason. Nobody else sends, so the slot stays free.
     while queue.reserve().await.is_ok() {
         // A timer that only gets later stays where it is in tokio's wheel.
@@ -471,22 +452,23 @@ async fn read_requests<R: Socket>(
             queue.send(Outgoing::FirstByte(sender)).await.map_err(|_| End::Gone)?;
             sent.await.map_err(|_| End::Gone)
         };
-        let admission = throttle.admit(&client.meter, &mut read, bytes, begin_answer, is_crowded).await?;
+        let admission =
+            throttle.admit(client.session.meter(), &mut read, bytes, begin_answer, is_crowded).await?;
         let Ok(slot) = queue.reserve().await else { return Ok(()) };
         let share = tokio::select! {
             biased;
-            share = take_memory(client, memory, &mut read, bytes) => share.map_err(Broken::Holding)?,
+            share = take_memory(client, &mut read, bytes) => share.map_err(Broken::Holding)?,
             () = &mut finished => return Ok(()),
         };
         if let Some((session, arrived)) = session.as_mut().zip(arrived) {
             session.note_wait(arrived.elapsed());
         }
         let frame = read.body(bytes, Some(&share)).await?;
-        client.broker.counts().kafka_requests.inc();
+        client.broker().counts().kafka_requests.inc();
         let received = Instant::now();
         if let Some(session) = session.as_mut().filter(|session| session.intercepts(&frame)) {
             drop(slot);
-            let intercepted = Box::pin(session.intercept(&client.broker, frame)).await;
+            let intercepted = Box::pin(session.intercept(client.broker(), frame)).await;
             Box::pin(pass_on(intercepted, received, share, &queue, &mut read)).await?;
             continue;
         }
@@ -504,13 +486,13 @@ async fn read_requests<R: Socket>(
 /// Waits for the memory of the request of `bytes` whose size was just read.
 async fn take_memory<R: Socket>(
     client: &Client,
-    memory: &ConnectionRequests,
     read: &mut FrameReader<R>,
     bytes: usize,
 ) -> Result<RequestShare, Stalled> {
-    let may_write = client.broker.may_write();
+    let memory = client.session.request_memory();
+    let may_write = client.broker().may_write();
     if !(may_write && client.pipeline.cannot_retry()) {
-        let share = memory.take_in_time(bytes, may_write, client.shared.settings.limits.stall).await;
+        let share = memory.take_in_time(bytes, may_write, client.shared.clients.limits().stall).await;
         if share.is_ok() || !may_write || !is_unanswered(read, bytes).await {
             return share;
         }
@@ -542,10 +524,11 @@ async fn pass_on<R: Socket>(
 
 /// Writes the answers in the order of the requests.
 async fn write_answers<W: AsyncWrite + Unpin>(
-    Client { broker, pipeline, shared, from, is_misdirected, .. }: &Client,
+    Client { session, pipeline, shared, from, is_misdirected, .. }: &Client,
     mut out: Outbox<W>,
     mut pending: mpsc::Receiver<Outgoing>,
 ) -> Result<(), End> {
+    let broker = session.broker();
     let mut is_reported = false;
     loop {
         let next = match pending.try_recv() {

@@ -18,8 +18,8 @@ use tokio::time::timeout;
 
 use super::connection::{Broken, End};
 use super::read_buffer::{KEPT_BYTES_MAX, ReadBuffer};
-use crate::budget::{RequestShare, ResponseBudget};
-use crate::native::NativeLimits;
+use tidelog_server::session::ConnectionLimits;
+use tidelog_server::session::{RequestShare, ResponseBudget};
 
 /// Answers are collected up to this size if they are ready at the same time.
 const COLLECTED_BYTES_MAX: usize = 64 << 10;
@@ -101,7 +101,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 #[derive(Debug)]
 pub(super) struct Outbox<W> {
     write: W,
-    limits: NativeLimits,
+    limits: ConnectionLimits,
     collected: BytesMut,
     /// The budgets of the collected answers.
     budgets: Vec<Arc<ResponseBudget>>,
@@ -112,7 +112,7 @@ pub(super) struct Outbox<W> {
 }
 
 impl<W: AsyncWrite + Unpin> Outbox<W> {
-    pub(super) fn new(write: W, limits: NativeLimits) -> Self {
+    pub(super) fn new(write: W, limits: ConnectionLimits) -> Self {
         Self {
             write,
             limits,
@@ -236,9 +236,9 @@ mod tests {
     use tidelog_wire::ids::NodeId;
 
     use super::*;
-    use crate::budget::{ConnectionBudget, TotalBudget};
+    use tidelog_server::session::{Clients, Login, RequestMemory};
 
-    const LIMITS: NativeLimits = NativeLimits {
+    const LIMITS: ConnectionLimits = ConnectionLimits {
         connections: 1,
         requests: 2,
         bytes: 100,
@@ -251,8 +251,11 @@ mod tests {
     #[tokio::test]
     async fn a_collected_answer_keeps_its_budget_until_it_is_sent_and_leaves_no_buffer() {
         let broker = Broker::new(NodeId(0), test_node::LIMITS, [].into(), Arc::default(), Effects::system());
-        let connection = ConnectionBudget::new(5_000, &TotalBudget::new(&broker, "bytes", 0), None);
-        let [mut held, mut next] = [(); 2].map(|()| ResponseBudget::new(Arc::clone(&connection)));
+        let broker = Arc::new(broker);
+        let limits = ConnectionLimits { bytes: 5_000, all_answer_bytes: 0, ..LIMITS };
+        let clients = Clients::new(&broker, "test", limits, RequestMemory::new(&broker, 0));
+        let session = clients.open(Login::Observer, ([127, 0, 0, 1], 1).into()).unwrap();
+        let [mut held, mut next] = [(); 2].map(|()| session.response_memory());
         held.grow(5_000).await;
         let mut answer = vec![Bytes::from(vec![0_u8; 5_000])];
         let held = held.attach_to(&mut answer);

@@ -1,7 +1,7 @@
-//! The front-end for Kafka clients: Kafka's protocol over TCP, with or without TLS.
+//! The front-end for Kafka clients: Kafka's protocol over TCP, with or without TLS. Add [`Kafka`] to a server.
 //!
 //! A node may have several listeners, each with its own advertised address and security
-//! ([`crate::listeners`]). A client gets the addresses of the listener that it uses.
+//! ([`tidelog_server::config::ByListener`]). A client gets the addresses of the listener that it uses.
 //!
 //! 1. A connection is a pipeline (`connection`). The node reads requests in order, starts each
 //!    produce request at once, and answers in order, as Kafka does.
@@ -12,7 +12,6 @@
 //! |---|---|
 //! | `connection` | order of answers, slow and hostile clients |
 //! | `frames`, `read_buffer`, `socket` | reads requests, and writes answers; notices a reset |
-//! | `seldom` | waits for the rare events of a connection |
 //! | `login` | passwords and tokens |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
@@ -33,7 +32,6 @@ mod frames;
 mod login;
 mod partitions;
 mod read_buffer;
-mod seldom;
 mod sessions;
 mod share_sessions;
 mod socket;
@@ -54,14 +52,9 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::StartError;
-use crate::budget::{RequestBudget, TotalBudget};
-use crate::connections::Connections;
-use crate::listeners::{ListenerName, Security};
-use crate::log_lines::Lines;
-use crate::login_limiter::{LoginLimiter, LoginPermit};
-use crate::native::NativeLimits;
-use crate::thread_shares::ThreadShares;
+use tidelog_server::config::{ByListener, ListenerName, Security};
+use tidelog_server::session::{Clients, LoginLimiter, LoginPermit};
+use tidelog_server::{Capacity, FrontEnd, Host, Later, Lines, Ports, STOP_WITHIN, ServerError};
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -74,6 +67,52 @@ const HELD_DRAIN_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the beginning of a login. Clients give up after about that time.
 const QUEUE_MAX: Duration = Duration::from_secs(30);
 
+/// Serves Kafka clients at the addresses in `kafka.listen`. Without that key, it serves nobody.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Kafka;
+
+impl FrontEnd for Kafka {
+    const NAME: &'static str = "Kafka";
+    type Sockets = ByListener<TcpListener>;
+
+    fn bind(&self, ports: &mut Ports) -> Result<Self::Sockets, ServerError> {
+        ports.kafka()
+    }
+
+    fn serve(&self, sockets: Self::Sockets, host: Host) -> io::Result<Later<()>> {
+        let sockets = sockets.0.into_iter().map(|(name, socket)| KafkaSocket {
+            security: host.configuration.kafka_security(&name),
+            tls: host.kafka_credentials.clone(),
+            name,
+            socket,
+        });
+        let keys = &host.configuration.settings;
+        let settings = KafkaSettings {
+            auto_create: keys.kafka_auto_create,
+            default_partitions: u32::try_from(keys.kafka_default_partitions).unwrap_or(u32::MAX),
+            replicas_min: u32::try_from(keys.kafka_replicas_min).unwrap_or(u32::MAX),
+            queued_logins: host.capacity.queued_logins(),
+        };
+        let mut running = KafkaFrontEnd::start(Arc::clone(&host.clients), sockets.collect(), settings)?;
+        let mut delay = host.delay_stop();
+        Ok(Box::pin(async move {
+            tokio::select! {
+                () = delay.announced() => {}
+                // The server takes an early end for a failure.
+                Some(_ended) = running.accepting.join_next() => return,
+            }
+            running.drain().await;
+            drop(delay);
+            host.finishing().await;
+            running.stop(STOP_WITHIN).await;
+        }))
+    }
+
+    fn connections_max(capacity: &Capacity) -> usize {
+        capacity.kafka_connections
+    }
+}
+
 /// How the node treats Kafka clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KafkaSettings {
@@ -85,7 +124,6 @@ pub(crate) struct KafkaSettings {
     pub(crate) replicas_min: u32,
     /// Most clients that wait for the beginning of their login. Each has an open file.
     pub(crate) queued_logins: usize,
-    pub(crate) limits: NativeLimits,
 }
 
 impl KafkaSettings {
@@ -120,18 +158,14 @@ struct Listener {
 /// The state that all connections share.
 #[derive(Debug)]
 struct Shared {
-    broker: Arc<Broker>,
+    clients: Arc<Clients>,
+    /// It reads no record, and changes nothing.
+    observer: Arc<Broker>,
     settings: KafkaSettings,
     /// True once the connections accept no more requests.
     finishing: watch::Sender<bool>,
     /// True once quotas hold no requests with `acks=0` any more. Each connection with such requests has a receiver.
     draining: watch::Sender<bool>,
-    /// Memory for responses.
-    budget: Arc<TotalBudget>,
-    /// Memory for requests.
-    request_budget: Arc<RequestBudget>,
-    connections: Connections,
-    threads: ThreadShares,
     /// Places for clients that have to log in first. At most half of all places, so that they cannot keep clients
     /// of other listeners out.
     login_limiter: Arc<LoginLimiter>,
@@ -171,29 +205,20 @@ impl KafkaSocket {
 }
 
 impl KafkaFrontEnd {
-    /// Starts to serve `broker` on `sockets`.
-    pub(crate) fn start(
-        broker: Arc<Broker>,
-        sockets: Vec<KafkaSocket>,
-        settings: KafkaSettings,
-        request_budget: Arc<RequestBudget>,
-    ) -> Result<Self, StartError> {
-        let opened: io::Result<Vec<_>> = sockets.into_iter().map(KafkaSocket::open).collect();
-        let opened = opened.map_err(|source| StartError { front_end: "kafka", source })?;
-        let connections = settings.limits.connections;
-        let logins = connections.div_ceil(2).min(broker.limits().memory.logins());
+    /// Starts to serve `clients` on `sockets`.
+    fn start(clients: Arc<Clients>, sockets: Vec<KafkaSocket>, settings: KafkaSettings) -> io::Result<Self> {
+        let opened: Vec<_> = sockets.into_iter().map(KafkaSocket::open).collect::<io::Result<_>>()?;
+        let broker = Arc::clone(clients.observer());
+        let logins = clients.limits().connections.div_ceil(2).min(broker.limits().memory.logins());
         let shared = Arc::new(Shared {
             hashing: broker.access().hashing(login::HASHING_MAX),
-            connections: Connections::new(&broker, "Kafka connections", connections),
-            threads: ThreadShares::new(&broker, "Kafka requests in line for a processor"),
-            budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
             sessions: Sessions::new(&broker),
             share_sessions: ShareSessions::new(&broker),
-            broker,
+            clients,
+            observer: broker,
             settings,
             finishing: watch::Sender::new(false),
             draining: watch::Sender::new(false),
-            request_budget,
             login_limiter: LoginLimiter::new(logins),
             queue: LoginLimiter::queue(settings.queued_logins),
             lines: Lines::default(),
@@ -237,7 +262,7 @@ async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared
     let mut finishing = shared.finishing.subscribe();
     // Clients double their pause after each closed connection. So they would return late to a restarted node.
     let deadline = Instant::now() + FIRST_CONFIRMATION_MAX;
-    while shared.broker.is_cut_off() && Instant::now() < deadline && !*finishing.borrow() {
+    while shared.observer.is_cut_off() && Instant::now() < deadline && !*finishing.borrow() {
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
     let mut connections = JoinSet::new();
@@ -273,7 +298,7 @@ async fn admit(
     listener: Arc<Listener>,
     shared: Arc<Shared>,
 ) {
-    let broker = Arc::clone(&shared.broker);
+    let broker = Arc::clone(&shared.observer);
     let Some((_place, entering)) = take_places(&listener, from, &shared).await else {
         broker.counts().kafka_connections_refused.inc();
         if let Some(hidden) = shared.lines.next() {
@@ -282,7 +307,7 @@ async fn admit(
         return;
     };
     broker.counts().kafka_connections_opened.inc();
-    let login_until = Instant::now() + shared.settings.limits.hello;
+    let login_until = Instant::now() + shared.clients.limits().hello;
     Box::pin(connection::serve(stream, Arrival { from, listener, shared, entering, login_until })).await;
     broker.counts().kafka_connections_closed.inc();
 }
@@ -295,7 +320,7 @@ async fn take_places(
     shared: &Shared,
 ) -> Option<(OwnedSemaphorePermit, Option<LoginPermit>)> {
     if listener.security == Security::Plaintext {
-        return Some((shared.connections.accept()?, None));
+        return Some((shared.clients.accept()?, None));
     }
     let entering = match shared.login_limiter.enter(from.ip()) {
         Some(place) => place,
@@ -307,5 +332,5 @@ async fn take_places(
             }
         }
     };
-    Some((shared.connections.accept()?, Some(entering)))
+    Some((shared.clients.accept()?, Some(entering)))
 }

@@ -195,33 +195,33 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     software: &mut ApiVersionsRequest,
 ) -> Result<LoggedIn, End> {
     let shared = &arrival.shared;
-    let has_provider = shared.broker.access().tokens().is_some();
+    let has_provider = shared.observer.access().tokens().is_some();
     let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local, has_provider);
     let random = SystemRandom.number()?;
-    let users = shared.broker.access().users().ok_or(Broken::UnknownUsers)?;
+    let users = shared.observer.access().users().ok_or(Broken::UnknownUsers)?;
     let mut login = Login::Begun;
     let mut knows_all_users = true;
     for _ in 0..REQUESTS_MAX {
-        let (header, request) = receive(&shared.broker, read).await?;
+        let (header, request) = receive(&shared.observer, read).await?;
         match request {
             Request::ApiVersions(request) => {
                 *software = request;
-                let versions = apis::api_versions(&shared.broker, header.version);
+                let versions = apis::api_versions(&shared.observer, header.version);
                 send(out, &header, &Response::ApiVersions(versions)).await?;
             }
             Request::SaslHandshake(request) => {
                 let (response, chosen) = login.choose(&offered, header.version, &request);
                 // Before the answer: all clients retry if the connection closes here, but not all do later.
                 if matches!(chosen, Ok(Login::Chosen(Mechanism::Bearer))) {
-                    bearer::check_keys(&shared.broker).await?;
+                    bearer::check_keys(&shared.observer).await?;
                 }
                 // Another node may have added the user a moment ago.
-                knows_all_users = chosen.is_ok() && shared.broker.catch_up_catalogue().await;
+                knows_all_users = chosen.is_ok() && shared.observer.catch_up_catalogue().await;
                 send(out, &header, &Response::SaslHandshake(response)).await?;
                 login = chosen.map_err(End::Denied)?;
             }
             Request::SaslAuthenticate(request) if matches!(login, Login::Chosen(Mechanism::Bearer)) => {
-                let judged = bearer::authenticate(&shared.broker, &request.auth_bytes.0).await?;
+                let judged = bearer::authenticate(&shared.observer, &request.auth_bytes.0).await?;
                 match &judged {
                     Ok(login) => send(out, &header, &bearer::accepted(login)).await?,
                     Err(denied) => send(out, &header, &refused(denied).await).await?,
@@ -238,7 +238,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     next = again.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
                 }
                 // The node may know removed users and old passwords.
-                if shared.broker.is_cut_off() {
+                if shared.observer.is_cut_off() {
                     return Err(Broken::CutOff.into());
                 }
                 match next {
@@ -265,7 +265,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 /// Waits until the node knows the newest users. The client keeps its place no longer than a silent one could.
 async fn wait_for_users(arrival: &Arrival) -> Result<(), Broken> {
     let caught_up = Box::pin(async {
-        while !arrival.shared.broker.catch_up_catalogue().await {
+        while !arrival.shared.observer.catch_up_catalogue().await {
             sleep(CATCH_UP_PAUSE).await;
         }
     });

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | no certificate, one of another authority, or another ALPN | fails the TLS handshake, and counts the connection as refused |
 //! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CLOSE_CERTIFICATE`] and the error as text |
-//! | no hello within [`NativeLimits::hello`](super::NativeLimits::hello) | closes the connection with [`CLOSE_NOT_GREETED`] |
+//! | no hello within [`ConnectionLimits::hello`](tidelog_server::session::ConnectionLimits::hello) | closes the connection with [`CLOSE_NOT_GREETED`] |
 //! | a certificate whose holder has its share of the connections | closes with [`CLOSE_NOT_GREETED`] and the reason as text |
 //! | a request from another IP address than its handshake, unless it is an administrator | closes with [`CLOSE_MOVED`] |
 //! | other bytes than a hello | closes with [`CLOSE_PROTOCOL`] and the error as text |
@@ -24,19 +24,18 @@ use tidelog_messages::protocol::{
     ClientProtocol, FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
 };
 use tidelog_tls::{Holder, Refusal};
-use tidelog_wire::ids::{CertificateId, Incarnation};
+use tidelog_wire::ids::Incarnation;
 use tidelog_wire::limits::TEXT_BYTES_MAX;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{
-    CLOSE_CERTIFICATE, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, FRAME_BYTES_MAX,
-    Shared, WRITER_WINDOW_STREAMS, window,
+    CLOSE_CERTIFICATE, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, Shared,
+    WRITER_WINDOW_STREAMS, window,
 };
-use crate::budget::{ConnectionBudget, ConnectionRequests, Stalled};
-use crate::thread_shares::ThreadShare;
-use tidelog_broker::{Broker, ListedConnection, Meter, Principal};
+use tidelog_broker::{ListedConnection, Principal};
+use tidelog_server::session::{Authority, Ended, Login, Session};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -52,63 +51,35 @@ pub(super) struct Peer {
     /// The address that the handshake has proven.
     from: SocketAddr,
     pub(super) shared: Arc<Shared>,
-    /// Allows what the holder of the client's certificate may do.
-    pub(super) broker: Arc<Broker>,
-    /// Its quotas.
-    pub(super) meter: Meter,
+    /// That of the holder of the client's certificate.
+    pub(super) session: Session,
     /// Unanswered requests.
     pub(super) requests: Arc<Semaphore>,
-    /// Memory for unanswered requests.
-    pub(super) memory: ConnectionRequests,
-    /// Its share of the network threads.
-    pub(super) threads: ThreadShare,
     /// Whether the connection has the receive window of a writer.
     is_writer: AtomicBool,
-    /// Memory for responses that are read and sent.
-    pub(super) budget: Arc<ConnectionBudget>,
     /// The origin of the cluster, as the welcome tells it.
     pub(super) origin: Option<Incarnation>,
 }
 
 impl Peer {
-    fn new(
-        connection: Connection,
-        from: SocketAddr,
-        holder: &Holder,
-        certificate: CertificateId,
-        shared: Arc<Shared>,
-    ) -> Self {
-        let bytes = shared.limits.bytes.max(FRAME_BYTES_MAX);
-        let requests = Arc::new(Semaphore::new(shared.limits.requests));
-        let (broker, client) = match holder {
-            Holder::Client(name) => {
-                (shared.broker.serve_from(Principal::Client(name.clone()), Some(from)), name.clone())
-            }
-            // Nodes are part of the cluster.
-            Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
-        };
-        let broker = broker.with_certificate(Some(certificate));
-        let budget = ConnectionBudget::new(bytes, &shared.budget, broker.limited_client());
-        let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
-        let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
-        let meter = broker.access().meter();
-        let threads = shared.threads.of(broker.limited_client());
-        Self { connection, from, shared, broker, meter, requests, memory, threads, is_writer, budget, origin }
-    }
-
-    /// Completes when a request or a response holds memory of the node without progress.
-    async fn stalled(&self) -> Stalled {
-        let limits = &self.shared.limits;
-        tokio::select! {
-            stalled = self.memory.stalled(limits.stall) => stalled,
-            stalled = self.budget.stalled(limits.stall, limits.answer_longest()) => stalled,
+    fn new(connection: Connection, from: SocketAddr, session: Session, shared: Arc<Shared>) -> Self {
+        Self {
+            connection,
+            from,
+            requests: Arc::new(Semaphore::new(shared.clients.limits().requests)),
+            is_writer: AtomicBool::new(false),
+            origin: session.broker().origin(),
+            shared,
+            session,
         }
     }
 
     /// Closes the connection if its client has moved. QUIC delivers requests from a new address before it has proven that, so
     /// rules must not follow it.
     pub(super) fn check_address(&self) -> Result<(), StreamEnd> {
-        if self.broker.limited_client().is_none() || self.connection.remote_address().ip() == self.from.ip() {
+        if self.session.broker().limited_client().is_none()
+            || self.connection.remote_address().ip() == self.from.ip()
+        {
             return Ok(());
         }
         close(&self.connection, CLOSE_MOVED, "the client has another IP address now: connect again");
@@ -117,9 +88,9 @@ impl Peer {
 
     /// Widens the receive window once the client may write.
     pub(super) fn widen_window(&self) {
-        if !self.is_writer.load(Ordering::Relaxed) && self.broker.may_write() {
+        if !self.is_writer.load(Ordering::Relaxed) && self.session.broker().may_write() {
             self.is_writer.store(true, Ordering::Relaxed);
-            self.connection.set_receive_window(window(&self.broker, WRITER_WINDOW_STREAMS));
+            self.connection.set_receive_window(window(self.session.broker(), WRITER_WINDOW_STREAMS));
         }
     }
 }
@@ -132,21 +103,20 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         Ok(Err(error)) => {
             tracing::debug!(%from, %error, "a native connection was refused");
             if let Some(Refusal::OfPeer(reason)) = tidelog_tls::refusal(&error) {
-                shared
-                    .broker
-                    .serve_from(Principal::Anonymous, Some(from))
-                    .access()
-                    .log_certificate_refused(&reason);
+                // The line names the address of the client.
+                if let Ok(session) = shared.clients.open(Login::Anonymous, from) {
+                    session.broker().access().log_certificate_refused(&reason);
+                }
             }
-            shared.broker.counts().connections_refused.inc();
+            shared.clients.observer().counts().connections_refused.inc();
             return;
         }
         Err(_) => {
-            shared.broker.counts().connections_refused.inc();
+            shared.clients.observer().counts().connections_refused.inc();
             return;
         }
     };
-    let counts = shared.broker.counts();
+    let counts = shared.clients.observer().counts();
     let holder = tidelog_tls::peer_holder(&connection, shared.credentials.cluster());
     let (holder, certificate) =
         match holder.and_then(|holder| Ok((holder, shared.credentials.peer(&connection)?))) {
@@ -156,41 +126,43 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
                 return close(&connection, CLOSE_PROTOCOL, &error.to_string());
             }
         };
-    let peer = Arc::new(Peer::new(connection.clone(), from, &holder, certificate.id, Arc::clone(&shared)));
-    let _share = match shared.connections.count_for(&peer.broker) {
-        Ok(share) => share,
-        Err(error) => {
-            counts.connections_refused.inc();
-            return close(&connection, CLOSE_NOT_GREETED, &error.to_string());
-        }
+    let principal = match &holder {
+        Holder::Client(name) => Some(Principal::Client(name.clone())),
+        // Nodes are part of the cluster.
+        Holder::Node(_) | Holder::Authority => None,
     };
+    let authority = Authority::Cluster(shared.credentials.clone());
+    let peer =
+        match shared.clients.open(Login::Certificate { holder: principal, certificate, authority }, from) {
+            Ok(session) => Arc::new(Peer::new(connection.clone(), from, session, Arc::clone(&shared))),
+            Err(error) => {
+                counts.connections_refused.inc();
+                return close(&connection, CLOSE_NOT_GREETED, &error.to_string());
+            }
+        };
     counts.connections_opened.inc();
-    let listed = peer.broker.list_connection(ClientProtocol::Native, from);
+    let listed = peer.session.broker().list_connection(ClientProtocol::Native, from);
     tracing::debug!(%from, %holder, "a native connection is open");
-    let certificate_ended = async {
-        tokio::select! {
-            error = shared.broker.access().certificate_revoked(&certificate) => error,
-            error = shared.credentials.distrusted(&certificate) => error,
-        }
-    };
     tokio::select! {
         // First, so that a revoked client gets no welcome.
         biased;
-        error = certificate_ended => {
-            counts.connections_refused.inc();
-            peer.broker.access().log_certificate_refused(&error.to_string());
-            close(&connection, CLOSE_CERTIFICATE, &error.to_string());
-        }
+        ended = peer.session.ended() => match ended {
+            Ended::Revoked(error) => {
+                counts.connections_refused.inc();
+                peer.session.broker().access().log_certificate_refused(&error.to_string());
+                close(&connection, CLOSE_CERTIFICATE, &error.to_string());
+            }
+            Ended::Stalled(error) => {
+                counts.connections_broken.inc();
+                tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
+                close(&connection, CLOSE_STALLED, &error.to_string());
+            }
+        },
         ended = converse(&peer, &listed) => if let Err(error) = ended {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
             close(&connection, CLOSE_PROTOCOL, &error.to_string());
         },
-        error = peer.stalled() => {
-            counts.connections_broken.inc();
-            tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
-            close(&connection, CLOSE_STALLED, &error.to_string());
-        }
     }
     counts.connections_closed.inc();
 }
@@ -201,7 +173,7 @@ pub(super) fn close(connection: &Connection, code: VarInt, reason: &str) {
 
 /// Exchanges the hellos, then accepts streams until the connection closes.
 async fn converse(peer: &Arc<Peer>, listed: &ListedConnection) -> Result<(), ProtocolError> {
-    let hello = peer.shared.limits.hello;
+    let hello = peer.shared.clients.limits().hello;
     let Ok(greeted) = timeout(hello, greet(peer, listed)).await else {
         close(&peer.connection, CLOSE_NOT_GREETED, &format!("no hello arrived within {hello:?}"));
         return Ok(());
@@ -230,7 +202,7 @@ async fn greet(
     };
     let hello = Hello::decode(&frame)?;
     listed.set_software(&hello.client);
-    let Some(identity) = peer.shared.broker.identity() else {
+    let Some(identity) = peer.shared.clients.observer().identity() else {
         close(&peer.connection, CLOSE_NOT_GREETED, "this node is not ready yet: retry shortly");
         return Ok(None);
     };
@@ -265,11 +237,11 @@ async fn greet(
 
 fn server_limits(peer: &Peer) -> ServerLimits {
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let limits = peer.shared.broker.limits();
+    let limits = peer.shared.clients.observer().limits();
     ServerLimits {
         batch_bytes_max: count(limits.batch_bytes),
         fetch_bytes_max: count(limits.fetch_bytes),
-        requests_max: count(peer.shared.limits.requests),
+        requests_max: count(peer.shared.clients.limits().requests),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The front-end for the native protocol: QUIC with mutual TLS.
+//! The front-end for tidelog's native protocol: QUIC with mutual TLS. Add [`Native`] to a server.
 //!
 //! 1. Client and node show certificates of the cluster's authority. Otherwise the TLS handshake
 //!    fails.
@@ -36,16 +36,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
-use tidelog_messages::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
+use tidelog_messages::protocol::CLOSE_CODE_CERTIFICATE;
 use tidelog_tls::{Credentials, Protocol};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::StartError;
-use crate::budget::{RequestBudget, TotalBudget};
-use crate::connections::Connections;
-use crate::thread_shares::ThreadShares;
 use tidelog_broker::Broker;
+use tidelog_server::session::Clients;
+use tidelog_server::{Capacity, FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
 
 /// Longest time without traffic before a connection is closed.
 const IDLE_MS: u32 = 2_000;
@@ -60,9 +58,6 @@ const STREAMS_MAX: u32 = 16;
 const WRITER_WINDOW_STREAMS: usize = 2;
 /// Most bytes that QUIC buffers for a connection whose client may not write.
 const READER_WINDOW_BYTES: u32 = 256 << 10;
-/// Largest frame from a client.
-const FRAME_BYTES_MAX: usize =
-    8 + FrameLimits::REQUESTS.header_bytes_max + FrameLimits::REQUESTS.payload_bytes_max;
 
 // The codes with which this node closes a connection. The text beside a code is for people.
 /// The client violated the protocol.
@@ -78,92 +73,72 @@ const CLOSE_CERTIFICATE: VarInt = VarInt::from_u32(CLOSE_CODE_CERTIFICATE);
 /// The client has another IP address now, for which other rules may hold. It should connect again.
 const CLOSE_MOVED: VarInt = VarInt::from_u32(6);
 
-/// Limits for connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NativeLimits {
-    /// Most connections at a time.
-    pub(crate) connections: usize,
-    /// Most unanswered requests of one connection.
-    pub(crate) requests: usize,
-    /// Most bytes of unanswered requests of one connection. The same limit applies to its
-    /// responses.
-    pub(crate) bytes: usize,
-    /// Most bytes of responses of all connections together.
-    pub(crate) all_answer_bytes: usize,
-    /// Longest time in which a client reads no byte of a response. The response stays in memory
-    /// meanwhile.
-    pub(crate) stall: Duration,
-    /// Longest wait for the hello of a new connection.
-    pub(crate) hello: Duration,
-    /// The least read rate of a client that has as many responses under way as allowed.
-    pub(crate) answer_bytes_per_second_min: usize,
-}
+/// Serves the Rust client and the command line at `listen.native`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Native;
 
-impl NativeLimits {
-    /// Longest time from a finished response to its last byte. Other responses of the connection
-    /// may go first, or at the same time.
-    pub(crate) fn answer_longest(&self) -> Duration {
-        let seconds = self.bytes.div_ceil(self.answer_bytes_per_second_min.max(1));
-        self.stall.saturating_add(Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX)))
+impl FrontEnd for Native {
+    const NAME: &'static str = "native";
+    type Sockets = UdpSocket;
+
+    fn bind(&self, ports: &mut Ports) -> Result<UdpSocket, ServerError> {
+        ports.native()
+    }
+
+    fn serve(&self, socket: UdpSocket, host: Host) -> io::Result<Later<()>> {
+        let mut running = NativeFrontEnd::start(Arc::clone(&host.clients), socket, &host.credentials)?;
+        Ok(Box::pin(async move {
+            tokio::select! {
+                () = host.finishing() => {}
+                // The server takes an early end for a failure.
+                _ = &mut running.accepting => {}
+            }
+            running.stop(STOP_WITHIN).await;
+        }))
+    }
+
+    fn connections_max(capacity: &Capacity) -> usize {
+        capacity.native_connections
     }
 }
 
 /// The state that all connections share.
 #[derive(Debug)]
 struct Shared {
-    broker: Arc<Broker>,
+    clients: Arc<Clients>,
     credentials: Credentials,
-    limits: NativeLimits,
     /// Unanswered requests.
     under_way: watch::Sender<usize>,
     /// Streams with responses that their client may not have acknowledged.
     streams: watch::Sender<usize>,
     /// True once the streams accept no more requests.
     finishing: watch::Sender<bool>,
-    connections: Connections,
-    threads: ThreadShares,
-    /// Memory for responses.
-    budget: Arc<TotalBudget>,
-    /// Memory for requests.
-    request_budget: Arc<RequestBudget>,
 }
 
 /// The running native front-end.
-pub(crate) struct NativeFrontEnd {
+struct NativeFrontEnd {
     endpoint: Endpoint,
     shared: Arc<Shared>,
     accepting: JoinHandle<()>,
 }
 
 impl NativeFrontEnd {
-    /// Starts to serve `broker` on `socket`, with the certificate in `credentials`.
-    pub(crate) fn start(
-        broker: Arc<Broker>,
-        socket: UdpSocket,
-        credentials: &Credentials,
-        limits: NativeLimits,
-        request_budget: Arc<RequestBudget>,
-    ) -> Result<Self, StartError> {
-        let endpoint = open(socket, credentials, window(&broker, 1))
-            .map_err(|source| StartError { front_end: "native", source })?;
+    /// Starts to serve `clients` on `socket`, with the certificate in `credentials`.
+    fn start(clients: Arc<Clients>, socket: UdpSocket, credentials: &Credentials) -> io::Result<Self> {
+        let endpoint = open(socket, credentials, window(clients.observer(), 1))?;
         let shared = Arc::new(Shared {
-            connections: Connections::new(&broker, "native connections", limits.connections),
-            threads: ThreadShares::new(&broker, "native requests in line for a processor"),
-            budget: TotalBudget::new(&broker, "bytes of native responses", limits.all_answer_bytes),
-            broker,
+            clients,
             credentials: credentials.clone(),
-            limits,
             under_way: watch::Sender::new(0),
             streams: watch::Sender::new(0),
             finishing: watch::Sender::new(false),
-            request_budget,
         });
         let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)).boxed());
         Ok(Self { endpoint, shared, accepting })
     }
 
     /// Refuses new requests, answers those under way, and completes within `within`.
-    pub(crate) async fn stop(self, within: Duration) {
+    async fn stop(self, within: Duration) {
         let Self { endpoint, shared, accepting } = self;
         let deadline = tokio::time::Instant::now() + within;
         // New connections are refused. Existing ones get all their responses.
@@ -217,14 +192,14 @@ fn transport(stream_window: VarInt) -> TransportConfig {
 /// Accepts connections until the endpoint is closed.
 async fn accept(endpoint: Endpoint, shared: Arc<Shared>) {
     while let Some(incoming) = endpoint.accept().await {
-        let scarce = shared.connections.free() < shared.limits.connections / 2;
+        let scarce = shared.clients.free_places() < shared.clients.limits().connections / 2;
         if scarce && incoming.may_retry() {
             // A client with a forged address never receives the retry packet, and takes no slot.
             incoming.retry().unwrap_or_else(|error| error.into_incoming().refuse());
             continue;
         }
-        let Some(slot) = shared.connections.accept() else {
-            shared.broker.counts().connections_refused.inc();
+        let Some(slot) = shared.clients.accept() else {
+            shared.clients.observer().counts().connections_refused.inc();
             incoming.refuse();
             continue;
         };

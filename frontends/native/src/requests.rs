@@ -14,8 +14,8 @@ use tidelog_messages::protocol::{
 use tidelog_wire::ids::NodeId;
 
 use super::connection::Peer;
-use crate::budget::ResponseBudget;
 use tidelog_broker::{Broker, BrokerError, Fetched};
+use tidelog_server::session::ResponseBudget;
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(super) type LaterReply = Pin<Box<dyn Future<Output = (Reply, Option<Response
 /// Starts a request. A batch is verified and proposed before this function completes. Everything else
 /// happens in the returned future.
 pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) -> LaterReply {
-    let broker = Arc::clone(&peer.broker);
+    let broker = Arc::clone(peer.session.broker());
     // The client could not check the origin, so its generations may be those of another cluster.
     if peer.origin.is_none() && request.names_generations() && broker.origin().is_some() {
         let what = "this connection, which is older than the node's membership,".to_owned();
@@ -71,7 +71,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
             return fetch(&peer, request).await;
         }
         if let Request::Queues(QueueRequest::Take(request)) = request {
-            let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
+            let mut budget = peer.session.response_memory();
             return match Box::pin(super::throttling::take(&peer, request, &mut budget)).await {
                 Ok((taken, payload)) => {
                     (Reply { answer: Ok(Answer::Queues(QueueAnswer::Taken(taken))), payload }, Some(budget))
@@ -98,7 +98,7 @@ async fn echo(broker: &Broker, through: Option<NodeId>, payload: Bytes) -> Reply
 }
 
 async fn fetch(peer: &Arc<Peer>, request: &FetchRequest) -> (Reply, Option<ResponseBudget>) {
-    let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
+    let mut budget = peer.session.response_memory();
     match super::throttling::fetch(peer, request, &mut budget).await {
         Ok(Fetched { last_stable_offset, high_watermark, log_start, next_offset, compacted_to, batches }) => {
             let answer =

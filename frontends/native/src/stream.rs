@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connection::{Peer, close};
 use super::requests::{self, Reply};
 use super::{CLOSE_PROTOCOL, CLOSE_STALLED};
-use crate::budget::{RequestShare, ResponseBudget};
+use tidelog_server::session::{RequestShare, ResponseBudget};
 
 /// Size of one read, unless a frame needs more. A large packet has several small requests, and each
 /// read takes the lock of the connection.
@@ -292,7 +292,7 @@ impl UnderWay {
 
     /// Whether the connection has no other unanswered request.
     fn is_only(&self) -> bool {
-        self.peer.requests.available_permits() + 1 >= self.peer.shared.limits.requests
+        self.peer.requests.available_permits() + 1 >= self.peer.shared.clients.limits().requests
     }
 }
 
@@ -336,8 +336,8 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
     let acknowledged = send.stopped();
     let answers = Arc::new(Answers {
         connection: peer.connection.clone(),
-        stall: peer.shared.limits.stall,
-        longest: peer.shared.limits.answer_longest(),
+        stall: peer.shared.clients.limits().stall,
+        longest: peer.shared.clients.limits().answer_longest(),
         ready: std::sync::Mutex::default(),
         send: Mutex::new(send),
     });
@@ -364,7 +364,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
             Err(StreamEnd::Broken(error)) => break error,
         }
     };
-    peer.shared.broker.counts().connections_broken.inc();
+    peer.shared.clients.observer().counts().connections_broken.inc();
     tracing::info!(%error, from = %peer.connection.remote_address(), "a native stream violated the protocol, and its connection is closed");
     close(&peer.connection, CLOSE_PROTOCOL, &error.to_string());
 }
@@ -394,7 +394,7 @@ async fn take(
     let admit = |bytes| async move {
         tokio::select! {
             biased;
-            share = peer.memory.take(bytes, peer.broker.may_write()) => Ok(Some(share)),
+            share = peer.session.request_memory().take(bytes, peer.session.broker().may_write()) => Ok(Some(share)),
             _ = peer.connection.closed() => Err(StreamEnd::Gone),
         }
     };
@@ -417,9 +417,9 @@ async fn take(
     // The semaphore is never closed.
     let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
     let under_way = UnderWay::new(peer, slot, share);
-    let counts = peer.shared.broker.counts();
+    let counts = peer.shared.clients.observer().counts();
     counts.requests.inc();
-    let decoded = peer.threads.run(pin!(async { RequestFrame::decode(frame) })).await;
+    let decoded = peer.session.threads().run(pin!(async { RequestFrame::decode(frame) })).await;
     let RequestFrame { correlation, request, payload } = match decoded {
         Ok(request) => request,
         Err(error) => {
@@ -432,14 +432,14 @@ async fn take(
     };
     let (api, received) = (request.name(), Instant::now());
     // Verifies and proposes a batch before the next frame is read.
-    let answer = peer.threads.run(pin!(requests::begin(peer, request, payload))).await;
-    let answer = peer.threads.run_later(answer);
+    let answer = peer.session.threads().run(pin!(requests::begin(peer, request, payload))).await;
+    let answer = peer.session.threads().run_later(answer);
     let answers = Arc::clone(answers);
     tokio::spawn(async move {
         tokio::select! {
             biased;
             (reply, budget) = answer => {
-                let counts = under_way.peer.shared.broker.counts();
+                let counts = under_way.peer.shared.clients.observer().counts();
                 counts.observe_request("native", api, received.elapsed());
                 if reply.answer.is_err() {
                     counts.request_errors.inc();

@@ -14,6 +14,7 @@ use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelOptions, ErrorCode, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer,
     NewChannel, OffsetSpec, Request, Retry, encode_request,
 };
+use tidelog_server::session::{ConnectionLimits, RequestMemory};
 use tidelog_testkit::eventually_async;
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
@@ -24,7 +25,7 @@ use tidelog_broker::test_node::batch_of;
 use tidelog_broker::test_node::{CLUSTER, TestNode};
 
 /// Limits that no test reaches by accident.
-const LIMITS: NativeLimits = NativeLimits {
+const LIMITS: ConnectionLimits = ConnectionLimits {
     connections: 8,
     requests: 16,
     bytes: 32 << 20,
@@ -51,7 +52,7 @@ async fn serve() -> Served {
     serve_with(LIMITS).await
 }
 
-async fn serve_with(limits: NativeLimits) -> Served {
+async fn serve_with(limits: ConnectionLimits) -> Served {
     let broker_limits = Limits {
         memory: tidelog_broker::MemoryLimit::FULL,
         batch_bytes: 64 << 10,
@@ -69,10 +70,10 @@ async fn serve_with(limits: NativeLimits) -> Served {
     let broker = node.broker(broker_limits);
     let authority = Authority::create(CLUSTER).unwrap();
     let own = credentials(&authority, &authority.issue_node(NodeId(0)).unwrap());
-    let (socket, budget) =
-        (UdpSocket::bind("127.0.0.1:0").unwrap(), RequestBudget::new(&broker, limits.bytes));
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let clients = Clients::new(&broker, Native::NAME, limits, RequestMemory::new(&broker, limits.bytes));
     let address = socket.local_addr().unwrap();
-    let front_end = NativeFrontEnd::start(Arc::clone(&broker), socket, &own, limits, budget).unwrap();
+    let front_end = NativeFrontEnd::start(clients, socket, &own).unwrap();
     Served { front_end, address, authority, broker, _node: node }
 }
 
@@ -458,7 +459,7 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
 
 #[tokio::test]
 async fn connections_beyond_the_limit_are_refused_and_those_there_go_on() {
-    let served = serve_with(NativeLimits { connections: 1, ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { connections: 1, ..LIMITS }).await;
     let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let own = credentials(&served.authority, &served.authority.issue_client("test").unwrap());

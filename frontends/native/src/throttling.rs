@@ -17,19 +17,19 @@ use tokio::time::{Instant, timeout};
 
 use super::connection::Peer;
 use super::stream::StreamEnd;
-use crate::budget::ResponseBudget;
+use tidelog_server::session::ResponseBudget;
 
 /// How long a fetch waits for its quota, beyond the wait that it asks for. The client repeats it after 3.3 s by default.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// Waits until the quota allows a payload of `bytes`. `None` if it has no quota.
 pub(super) async fn admit_payload(peer: &Peer, bytes: usize) -> Result<Option<Admitted>, StreamEnd> {
-    if bytes == 0 || !peer.meter.has_quotas() {
+    if bytes == 0 || !peer.session.meter().has_quotas() {
         return Ok(None);
     }
     tokio::select! {
         biased;
-        admitted = peer.meter.admit_produce(None, bytes) => Ok(admitted),
+        admitted = peer.session.meter().admit_produce(None, bytes) => Ok(admitted),
         _ = peer.connection.closed() => Err(StreamEnd::Gone),
     }
 }
@@ -50,19 +50,21 @@ pub(super) async fn fetch(
     request: &FetchRequest,
     budget: &mut ResponseBudget,
 ) -> Result<Fetched, BrokerError> {
-    if peer.meter.has_quotas() {
+    if peer.session.meter().has_quotas() {
         // On the heap, so that fetches without a quota stay small.
         Box::pin(metered(peer, request, budget)).await
     } else {
-        peer.broker.records().fetch(request, budget).await
+        peer.session.broker().records().fetch(request, budget).await
     }
 }
 
 async fn metered(
-    Peer { broker, meter, .. }: &Peer,
+    peer: &Peer,
     request: &FetchRequest,
     budget: &mut ResponseBudget,
 ) -> Result<Fetched, BrokerError> {
+    let broker = peer.session.broker();
+    let meter = peer.session.meter();
     let (arrived, log) = (Instant::now(), Some(request.log));
     let wait = Duration::from_millis(request.max_wait_ms.into()).min(broker.limits().fetch_wait);
     let Ok(mut admitted) = timeout(wait + HOLD_MAX, meter.admit_fetch(None, log)).await else {
@@ -85,10 +87,12 @@ async fn metered(
 
 /// Takes records of work queues, within the client's quota for reading.
 pub(super) async fn take(
-    Peer { broker, meter, .. }: &Peer,
+    peer: &Peer,
     mut request: TakeRequest,
     budget: &mut ResponseBudget,
 ) -> Result<(Taken, Vec<Bytes>), BrokerError> {
+    let broker = peer.session.broker();
+    let meter = peer.session.meter();
     let mut admitted = None;
     if meter.has_quotas() && request.records_max > 0 {
         let Ok(turn) = timeout(HOLD_MAX, meter.admit_fetch(None, None)).await else {

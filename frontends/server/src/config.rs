@@ -1,4 +1,4 @@
-//! Configuration of `tidelogd`: turns flags, environment and file into checked [`Settings`].
+//! The configuration of a node: turns flags, environment and file into checked [`Settings`].
 //!
 //! 1. `keys` declares each key once. `rules` defines which values a key accepts.
 //! 2. `sources` collects the texts. A flag overrides a variable, a variable overrides the file, and
@@ -12,7 +12,7 @@
 //!
 //! `kafka` has the rules for the listeners of Kafka clients, and `oidc` those for single sign-on.
 //!
-//! Not here: the effect of the settings (see [`crate::server`]), and whether files and addresses
+//! Not here: the effect of the settings (`crate::server`), and whether files and addresses
 //! exist.
 
 mod check;
@@ -34,17 +34,21 @@ use std::path::{Path, PathBuf};
 
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::suggest::nearest;
 
+pub use crate::listeners::{ByListener, ListenerName, Security};
 pub(crate) use check::Endpoints;
-pub(crate) use error::{ConfigError, Origin};
-pub(crate) use keys::{CONNECTIONS_MAX, KEYS, Key, LogFormat, Settings};
+pub use error::{ConfigError, Origin};
+pub(crate) use keys::{CONNECTIONS_MAX, KEYS, Key};
+pub use keys::{LogFormat, Settings};
 
 use sources::{Layer, Text};
 
 /// The effective settings, and where each value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Configuration {
-    pub(crate) settings: Settings,
+pub struct Configuration {
+    /// The value of each key.
+    pub settings: Settings,
     origins: BTreeMap<&'static str, Origin>,
     /// The folder of the configuration file, if there is one.
     folder: Option<PathBuf>,
@@ -52,9 +56,10 @@ pub(crate) struct Configuration {
 
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Invocation {
+pub enum Invocation {
     /// Start a node.
     Run {
+        /// Its configuration.
         configuration: Box<Configuration>,
         /// How to treat the data directory.
         mode: StartMode,
@@ -67,7 +72,7 @@ pub(crate) enum Invocation {
 
 /// How a start treats the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StartMode {
+pub enum StartMode {
     /// Without a flag: if it is empty, follow the founding rule.
     Usual,
     /// Use it as it is. It must be formatted.
@@ -98,7 +103,7 @@ impl StartMode {
 ///
 /// # Errors
 /// [`ConfigError`] for the first problem. Only the configuration file was read.
-pub(crate) fn load(
+pub fn load(
     arguments: impl Iterator<Item = OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,
     read_file: impl Fn(&Path) -> io::Result<String>,
@@ -144,6 +149,28 @@ impl Configuration {
         Ok(configuration)
     }
 
+    /// The configuration of a program: `keys` with their values, over `base` or else the defaults. A later value wins.
+    pub(crate) fn with_keys(base: Option<&Self>, keys: &[(String, String)]) -> Result<Self, ConfigError> {
+        if let Some(base) = base.filter(|_| keys.is_empty()) {
+            return Ok(base.clone());
+        }
+        let mut layer = Layer::new();
+        if let Some(base) = base {
+            let texts = base.settings.texts().into_iter();
+            layer.extend(texts.map(|(name, text)| (name, Text { text, origin: base.origin(name) })));
+        }
+        for (name, text) in keys {
+            let unknown = || ConfigError::UnknownKey {
+                key: name.clone(),
+                origin: Origin::Program,
+                suggestion: nearest(name, KEYS.iter().map(|key| key.name.to_owned())),
+            };
+            let key = Key::named(name).ok_or_else(unknown)?;
+            layer.insert(key.name, Text { text: text.clone(), origin: Origin::Program });
+        }
+        Ok(Self { folder: base.and_then(|base| base.folder.clone()), ..Self::from_layers(&[layer])? })
+    }
+
     /// The folder with the files of the sources of mirrors.
     pub(crate) fn mirror_sources(&self) -> PathBuf {
         let default = || self.folder.as_ref().unwrap_or(&self.settings.data_dir).join("sources");
@@ -156,7 +183,8 @@ impl Configuration {
     }
 
     /// The configuration as a file with the same effect. A comment names the origin of each value.
-    pub(crate) fn effective(&self) -> String {
+    #[must_use]
+    pub fn effective(&self) -> String {
         let mut text = String::from("# The effective configuration, and where each value comes from.\n");
         let mut table = "";
         let mut texts = self.settings.texts();

@@ -25,11 +25,11 @@ const NAME_BYTES_MAX: usize = 32;
 
 /// The name of a listener. One listener of a node may have an empty one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ListenerName(String);
+pub struct ListenerName(String);
 
 /// A value for each listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ByListener<T>(pub(crate) BTreeMap<ListenerName, T>);
+pub struct ByListener<T>(pub BTreeMap<ListenerName, T>);
 
 impl<T> Deref for ByListener<T> {
     type Target = BTreeMap<ListenerName, T>;
@@ -111,7 +111,7 @@ impl<T: fmt::Display> serde::Serialize for ByListener<T> {
 /// There is no variant with encryption alone. Without authentication, everyone who reaches the port
 /// can read, write and delete everything, and encryption would only hide that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Security {
+pub enum Security {
     /// Nothing is encrypted, and clients are anonymous.
     #[default]
     Plaintext,
@@ -134,12 +134,14 @@ impl Security {
 
     /// Whether connections are encrypted. Encrypted listeners also authenticate their clients, so only
     /// they may be open to other machines.
-    pub(crate) const fn has_tls(self) -> bool {
+    #[must_use]
+    pub const fn has_tls(self) -> bool {
         matches!(self, Self::Tls | Self::SaslTls)
     }
 
     /// Whether clients authenticate themselves with a password.
-    pub(crate) const fn has_passwords(self) -> bool {
+    #[must_use]
+    pub const fn has_passwords(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslTls)
     }
 }

@@ -1,47 +1,42 @@
 //! Starts and stops the whole node.
+//!
+//! | file | task |
+//! |---|---|
+//! | `builder`, `handle` | what a program uses |
+//! | `run` | the task that owns the node from its start to its end |
+//! | `start` | the steps of a start |
+//! | `capacity`, `machine`, `limits` | how much the node takes on |
+//! | `directory`, `ports`, `credentials`, `host_certificates`, `master_keys`, `access` | what a start checks and opens |
+//! | `renewal`, `oidc`, `schemas`, `sources`, `traces`, `http`, `profile`, `notices` | what a running node reads and writes |
 
 mod access;
-mod admin;
-mod capacity;
-mod credentials;
+pub(crate) mod builder;
+pub(crate) mod capacity;
+pub(crate) mod credentials;
 mod directory;
-mod error;
+pub(crate) mod error;
+pub(crate) mod handle;
+mod host_certificates;
 mod http;
-mod kafka;
 mod limits;
-mod logs;
 mod machine;
 mod master_keys;
 mod notices;
 mod oidc;
-mod ports;
+pub(crate) mod ports;
 mod profile;
 mod renewal;
 mod run;
 #[cfg(feature = "schemas")]
 mod schemas;
-mod signals;
 pub(crate) mod sources;
-mod systemd;
+mod start;
 #[cfg(feature = "otlp")]
 mod traces;
 
 use tidelog_broker::{Random as _, SystemRandom};
 
-use crate::config::Configuration;
-pub(crate) use error::ServerError;
-pub(crate) use run::run;
-
-/// The limits that a node would have in the place of this process, and the warnings about them, as comments of TOML.
-/// `tidelog doctor` shows these lines.
-pub(crate) fn limits_as_comments(configuration: &Configuration) -> String {
-    let capacity = capacity::Capacity::of(configuration, machine::Machine::claim());
-    let mut text = format!("# limits: {capacity}\n");
-    for excess in capacity.excesses(&configuration.settings) {
-        text.push_str(&format!("# limits: {excess}\n"));
-    }
-    text
-}
+use error::ServerError;
 
 /// Returns a random number for ids that must be unique.
 fn random() -> Result<u128, ServerError> {

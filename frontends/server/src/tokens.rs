@@ -9,9 +9,9 @@ use tidelog_messages::protocol::{StaleKeys, TokenError, TokenLogin};
 use tidelog_oidc::{Error, Login, Provider, Status};
 
 /// Where the provider sends a browser back to the console.
-pub(crate) const RETURN_PATH: &str = "/console/oidc";
+pub const RETURN_PATH: &str = "/console/oidc";
 /// After this time, a Kafka client or a browser must show again that the provider vouches for it.
-pub(crate) const TOKEN_SESSION_MAX: Duration = Duration::from_secs(3600);
+pub const TOKEN_SESSION_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
 pub(crate) struct NodeTokens(pub(crate) Arc<Provider>);
@@ -37,11 +37,15 @@ impl Tokens for NodeTokens {
     }
 }
 
-pub(crate) fn token_login(Login { user, roles, valid_for }: Login) -> TokenLogin {
+/// What the provider says about a token, in the terms of the broker.
+#[must_use]
+pub fn token_login(Login { user, roles, valid_for }: Login) -> TokenLogin {
     TokenLogin { user, roles, valid_ms: valid_for.as_millis().try_into().unwrap_or(u64::MAX) }
 }
 
-pub(crate) fn token_error(error: &Error) -> TokenError {
+/// The same for an error.
+#[must_use]
+pub fn token_error(error: &Error) -> TokenError {
     if error.is_undecided() {
         TokenError::Undecided(error.to_string())
     } else {

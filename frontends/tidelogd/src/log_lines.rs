@@ -10,17 +10,12 @@
 //! 4. [`LogLines::flush`] gives the thread a moment to write the last lines before the process
 //!    exits.
 //!
-//! Not here: format and level of the lines (`server::logs`).
+//! Not here: format and level of the lines (`crate::logs`).
 
 use std::io::{self, ErrorKind, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_engine::directory::{Clock as _, SystemClock};
-
-/// Least time between two lines of one kind that clients cause.
-const LINE_EVERY_MS: u64 = 1_000;
 /// Size of the queue: some thousand lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// Longest wait for the last lines before the process exits.
@@ -128,32 +123,6 @@ fn write_whole(out: &mut impl Write, mut line: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Limits the log lines that clients can cause.
-#[derive(Debug, Default)]
-pub(crate) struct Lines {
-    clock: SystemClock,
-    /// The time of the next line, in milliseconds.
-    next_ms: AtomicU64,
-    hidden: AtomicU64,
-}
-
-impl Lines {
-    /// Whether a line may be written now: `Some` with the number of lines left out since the last
-    /// one.
-    pub(crate) fn next(&self) -> Option<u64> {
-        let now = u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX);
-        let next = self.next_ms.load(Ordering::Relaxed);
-        let after = now.saturating_add(LINE_EVERY_MS);
-        let is_time = now >= next
-            && self.next_ms.compare_exchange(next, after, Ordering::Relaxed, Ordering::Relaxed).is_ok();
-        if is_time {
-            return Some(self.hidden.swap(0, Ordering::Relaxed));
-        }
-        self.hidden.fetch_add(1, Ordering::Relaxed);
-        None
-    }
 }
 
 #[cfg(test)]

@@ -8,12 +8,12 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
 use std::panic::PanicHookInfo;
 
+use tidelog_server::config::LogFormat;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::config::LogFormat;
 use crate::log_lines::LOG_LINES;
 
 /// Libraries whose lines below the level `warn` are useful only for debugging.
@@ -24,7 +24,7 @@ const LIBRARIES: [&str; 6] = ["quinn", "quinn_proto", "quinn_udp", "rustls", "hy
 /// # Errors
 /// The error of the operating system if the thread for the log cannot start. Then nothing is
 /// logged.
-pub(super) fn start(format: LogFormat, level: Level) -> io::Result<()> {
+pub(crate) fn start(format: LogFormat, level: Level) -> io::Result<()> {
     let write = || LOG_LINES.write_to(io::stderr(), tell_lost);
     std::thread::Builder::new().name("log".to_owned()).spawn(write)?;
     std::panic::set_hook(Box::new(log_panic));

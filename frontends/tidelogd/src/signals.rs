@@ -1,38 +1,41 @@
-//! Signals. The first SIGTERM or SIGINT starts a graceful stop, the second one stops at once. After
-//! SIGHUP the node reads its certificates and master keys again.
+//! Signals. SIGTERM and SIGINT stop the node. After SIGHUP it reads its certificates and master keys again.
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tidelog_server::ServerError;
+use tokio::signal::unix::{self, SignalKind};
 
-use super::error::ServerError;
-
-fn listen(kind: SignalKind) -> Result<Signal, ServerError> {
-    signal(kind).map_err(|source| ServerError::System { action: "listen for signals", source })
+/// What a signal asks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Signal {
+    /// It has the name of the signal.
+    End(&'static str),
+    Reload,
 }
 
-/// Listens for SIGHUP. From now on the signal no longer ends the process, even if the returned
-/// value is dropped.
-pub(super) fn hangups() -> Result<Signal, ServerError> {
-    listen(SignalKind::hangup())
-}
-
-/// SIGTERM and SIGINT.
 #[derive(Debug)]
-pub(super) struct EndSignals {
-    terminate: Signal,
-    interrupt: Signal,
+pub(crate) struct Signals {
+    terminate: unix::Signal,
+    interrupt: unix::Signal,
+    hangup: unix::Signal,
 }
 
-impl EndSignals {
-    /// Listens for both signals. From now on they no longer end the process directly.
-    pub(super) fn listen() -> Result<Self, ServerError> {
-        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
+impl Signals {
+    /// Listens for the signals. From now on they no longer end the process directly.
+    pub(crate) fn listen() -> Result<Self, ServerError> {
+        let listen = |kind| {
+            unix::signal(kind).map_err(|source| ServerError::System { action: "listen for signals", source })
+        };
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+            hangup: listen(SignalKind::hangup())?,
+        })
     }
 
-    /// Waits for the next signal, and returns its name.
-    pub(super) async fn next(&mut self) -> &'static str {
+    pub(crate) async fn next(&mut self) -> Signal {
         tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
+            _ = self.terminate.recv() => Signal::End("SIGTERM"),
+            _ = self.interrupt.recv() => Signal::End("SIGINT"),
+            _ = self.hangup.recv() => Signal::Reload,
         }
     }
 }

@@ -18,16 +18,13 @@
 //!
 //! Not here: the unit (`packaging/tidelog.service`).
 
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use sd_notify::NotifyState;
-use tidelog_broker::{Broker, Readiness, Stage};
-use tidelog_node::metrics::NodeMetrics;
+use tidelog_broker::{Readiness, Stage};
+use tidelog_server::{Phase, ServerError};
 use tokio::sync::{mpsc, watch};
-
-use super::error::ServerError;
 
 /// Time between two messages for the watchdog.
 const PULSE: Duration = Duration::from_secs(1);
@@ -37,19 +34,6 @@ const LOOK_WHEN_READY: Duration = Duration::from_secs(10);
 const MORE_TIME_US: u32 = 60_000_000;
 /// Most messages that wait for the thread.
 const QUEUED_MAX: usize = 16;
-
-/// What the node does. No phase keeps a stopped node from releasing its data directory.
-#[derive(Clone, Debug)]
-pub(super) enum Phase {
-    /// It checks its files and opens its ports.
-    Starting,
-    /// It recovers its data directory.
-    Recovering(Weak<Broker>),
-    /// It accepts clients. It may still wait for other machines, also to found a cluster.
-    Running(Weak<Broker>, Arc<NodeMetrics>),
-    /// It was told to stop.
-    Stopping,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Message {
@@ -68,29 +52,17 @@ enum Message {
 )]
 struct Unheard(std::io::Error);
 
-/// The connection to systemd. Without systemd it does nothing.
-#[derive(Debug)]
-pub(super) struct Systemd(watch::Sender<Phase>);
-
-impl Systemd {
-    /// Begins to report, until the value is dropped. Needs a tokio runtime.
-    #[expect(clippy::disallowed_methods, reason = "systemd passes its socket in this variable")]
-    pub(super) fn connect() -> Result<Self, ServerError> {
-        let (phase, watched) = watch::channel(Phase::Starting);
-        if std::env::var_os("NOTIFY_SOCKET").is_some() {
-            let (queue, queued) = mpsc::channel(QUEUED_MAX);
-            let thread = std::thread::Builder::new().name("systemd".to_owned()).spawn(move || write(queued));
-            thread
-                .map_err(|source| ServerError::System { action: "start the thread for systemd", source })?;
-            tokio::spawn(pulse(watched.clone(), queue.clone()).boxed());
-            tokio::spawn(describe(watched, queue).boxed());
-        }
-        Ok(Self(phase))
+/// Begins to report the phases of the node. Without systemd it does nothing. Needs a tokio runtime.
+#[expect(clippy::disallowed_methods, reason = "systemd passes its socket in this variable")]
+pub(crate) fn report(phase: watch::Receiver<Phase>) -> Result<(), ServerError> {
+    if std::env::var_os("NOTIFY_SOCKET").is_some() {
+        let (queue, queued) = mpsc::channel(QUEUED_MAX);
+        let thread = std::thread::Builder::new().name("systemd".to_owned()).spawn(move || write(queued));
+        thread.map_err(|source| ServerError::System { action: "start the thread for systemd", source })?;
+        tokio::spawn(pulse(phase.clone(), queue.clone()).boxed());
+        tokio::spawn(describe(phase, queue).boxed());
     }
-
-    pub(super) fn enter(&self, phase: Phase) {
-        self.0.send_replace(phase);
-    }
+    Ok(())
 }
 
 /// Writes the messages to the socket. Logs only the first of a series of failures.
@@ -122,16 +94,21 @@ struct Pulse {
 
 impl Pulse {
     fn next(&mut self, phase: &Phase) -> Vec<Message> {
-        let before = self.ticks.take();
-        let is_alive = match phase {
+        if !matches!(phase, Phase::Running { .. }) {
+            self.ticks = None;
+        }
+        let ticks = match phase {
             // The watchdog runs already if the node rejoins its cluster within this process.
             Phase::Starting | Phase::Recovering(_) => return vec![Message::MoreTime, Message::Alive],
-            Phase::Stopping => return vec![Message::Stopping, Message::MoreTime],
-            Phase::Running(_, metrics) => {
-                self.ticks = Some(metrics.ticks.get());
-                self.ticks != before
-            }
+            Phase::Stopping | Phase::Stopped => return vec![Message::Stopping, Message::MoreTime],
+            Phase::Running { broker, .. } => broker.upgrade().map(|broker| broker.metrics().ticks.get()),
         };
+        self.running(ticks)
+    }
+
+    /// The messages of a running node whose core has processed so many `ticks`.
+    fn running(&mut self, ticks: Option<u64>) -> Vec<Message> {
+        let is_alive = std::mem::replace(&mut self.ticks, ticks) != ticks;
         let is_new = !std::mem::replace(&mut self.has_said_ready, true);
         is_new.then_some(Message::Ready).into_iter().chain(is_alive.then_some(Message::Alive)).collect()
     }
@@ -177,8 +154,8 @@ async fn describe(mut phase: watch::Receiver<Phase>, queue: mpsc::Sender<Message
 async fn status(phase: Phase) -> (String, Duration) {
     let text = match phase {
         Phase::Starting => "starting",
-        Phase::Stopping => "stopping",
-        Phase::Recovering(broker) | Phase::Running(broker, _) => match broker.upgrade() {
+        Phase::Stopping | Phase::Stopped => "stopping",
+        Phase::Recovering(broker) | Phase::Running { broker, .. } => match broker.upgrade() {
             Some(broker) => {
                 let readiness = broker.cluster().readiness().await;
                 return (summary(&readiness), if readiness.ready { LOOK_WHEN_READY } else { PULSE });
@@ -217,15 +194,13 @@ mod tests {
 
     #[test]
     fn a_recovery_gets_more_time_and_a_core_without_ticks_does_not_report_to_the_watchdog() {
-        let (mut pulse, metrics) = (Pulse::default(), Arc::new(NodeMetrics::default()));
-        let running = Phase::Running(Weak::new(), Arc::clone(&metrics));
-        assert_eq!(pulse.next(&Phase::Recovering(Weak::new())), [MoreTime, Alive]);
-        assert_eq!(pulse.next(&running), [Ready, Alive]);
+        let mut pulse = Pulse::default();
+        assert_eq!(pulse.next(&Phase::Recovering(std::sync::Weak::new())), [MoreTime, Alive]);
+        assert_eq!(pulse.running(Some(0)), [Ready, Alive]);
 
-        assert_eq!(pulse.next(&running), [], "the core hangs");
-        assert_eq!(pulse.next(&running), []);
-        metrics.ticks.inc();
-        assert_eq!(pulse.next(&running), [Alive]);
+        assert_eq!(pulse.running(Some(0)), [], "the core hangs");
+        assert_eq!(pulse.running(Some(0)), []);
+        assert_eq!(pulse.running(Some(1)), [Alive]);
         assert_eq!(pulse.next(&Phase::Stopping), [Stopping, MoreTime]);
     }
 }

@@ -39,16 +39,12 @@ const DEPENDENTS: [&str; 2] = ["fuzz/Cargo.toml", "testing/system/queues/load/Ca
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
 
 /// Packages with a feature that only the demo may leave out.
-const SERVER_FEATURES: [(&str, &str); 4] = [
-    ("tidelog-frontends", "cloud"),
-    ("tidelog-frontends", "jemalloc"),
-    ("tidelog-frontends", "schemas"),
-    ("tidelog-tools", "cloud"),
-];
+const SERVER_FEATURES: [(&str, &str); 4] =
+    [("tidelogd", "cloud"), ("tidelogd", "jemalloc"), ("tidelogd", "schemas"), ("tidelog-tools", "cloud")];
 
 /// Selects the programs of the demo, without cloud stores, schemas and jemalloc. The third package has no code.
 const DEMO: [&str; 4] = [
-    "--package=tidelog-frontends",
+    "--package=tidelogd",
     "--package=tidelog-tools",
     "--package=tidelog-shared-features",
     "--no-default-features",
@@ -161,7 +157,7 @@ pub(crate) fn clippy_variants(workspace: &Workspace) -> Result<()> {
     strict_clippy(workspace, &[])?;
     strict_clippy(workspace, &DEMO)?;
     strict_clippy(workspace, &["--package=tidelog-benches", "--all-targets", "--all-features"])?;
-    strict_clippy(workspace, &["--features", "tidelog-frontends/otlp"])?;
+    strict_clippy(workspace, &["--features", "tidelogd/otlp"])?;
     strict_clippy(workspace, &[["--workspace"].as_slice(), &INTERLEAVED].concat())
 }
 

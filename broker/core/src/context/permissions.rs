@@ -2,7 +2,8 @@
 //!
 //! 1. The node itself and the principals in `access.admins` may do everything. A check of their calls
 //!    is one comparison, and one lookup if they have a certificate.
-//! 2. Everyone else needs a rule of the catalogue that allows the call, and none that denies it. The context of a connection
+//! 2. An observer may only describe. A front-end is one until it opens the session of a client.
+//! 3. Everyone else needs a rule of the catalogue that allows the call, and none that denies it. The context of a connection
 //!    keeps the rules for its principal, roles and address ([`super::rules`]), and selects them again when rules or roles change.
 //!    So a check allocates nothing, and stays fast with thousands of rules.
 //!
@@ -46,8 +47,13 @@ impl Context {
     pub const fn limited_client(&self) -> Option<&Principal> {
         match &self.caller {
             Caller::Limited { principal, .. } => Some(principal),
-            Caller::Unlimited => None,
+            Caller::Unlimited | Caller::Observer => None,
         }
+    }
+
+    /// Whether this is the context of [`Broker::observer`](crate::Broker::observer).
+    pub(crate) const fn is_observer(&self) -> bool {
+        matches!(self.caller, Caller::Observer)
     }
 
     /// Whether `access.admins` names this principal.
@@ -59,7 +65,7 @@ impl Context {
     pub fn roles(&self) -> Roles {
         match &self.caller {
             Caller::Limited { own, .. } => own.lock().attributes.roles.clone(),
-            Caller::Unlimited => Roles::new(),
+            Caller::Unlimited | Caller::Observer => Roles::new(),
         }
     }
 
@@ -219,7 +225,7 @@ impl Context {
     pub(crate) fn check_lists(&self) -> Result<(), BrokerError> {
         self.check_certificate()?;
         match &self.caller {
-            Caller::Unlimited => Ok(()),
+            Caller::Unlimited | Caller::Observer => Ok(()),
             Caller::Limited { .. } => self.access_catalogue().map(drop),
         }
     }
@@ -232,7 +238,8 @@ impl Context {
         name: Option<&str>,
     ) -> Result<bool, BrokerError> {
         let Caller::Limited { principal, own } = &self.caller else {
-            return self.check_administrator(operation).map(|()| true);
+            let only_describes = matches!(operation, Operation::Describe | Operation::DescribeConfigs);
+            return self.check_administrator(operation).map(|()| only_describes || !self.is_observer());
         };
         self.check_certificate()?;
         let catalogue = self.access_catalogue()?;
@@ -274,7 +281,13 @@ impl Context {
                 self.log_denial(operation, named.as_ref().unwrap_or(&resource), is_denied);
                 Err(BrokerError::Denied { principal, operation, kind, resource })
             }
-            Caller::Limited { .. } | Caller::Unlimited => Ok(()),
+            Caller::Observer if !allowed => Err(BrokerError::Denied {
+                principal: Principal::Anonymous,
+                operation,
+                kind,
+                resource: resource(),
+            }),
+            Caller::Limited { .. } | Caller::Unlimited | Caller::Observer => Ok(()),
         }
     }
 

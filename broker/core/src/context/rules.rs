@@ -25,6 +25,8 @@ use crate::mutex::Mutex;
 pub(crate) enum Caller {
     /// The node itself, or an administrator.
     Unlimited,
+    /// A front-end before it knows its client. It sees states and lists, but reads no record and changes nothing.
+    Observer,
     /// A client that needs permissions.
     Limited { principal: Principal, own: Mutex<OwnRules> },
 }

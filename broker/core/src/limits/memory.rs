@@ -65,6 +65,12 @@ impl MemoryLimit {
         self.part(2 * MIB)
     }
 
+    /// Most connections of HTTP, and of each front-end that a program adds.
+    #[must_use]
+    pub fn other_connections(self) -> usize {
+        self.part(512 * KIB)
+    }
+
     /// Most bytes that QUIC buffers for a stream of a native client.
     #[must_use]
     pub fn client_window_bytes(self) -> usize {

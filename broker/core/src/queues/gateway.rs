@@ -36,10 +36,14 @@ use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 use crate::forwarding::Forwarder;
 use crate::place;
-use crate::records::fetch::NoBudget;
+use crate::records::fetch::{NoBudget, ResponseBudget};
 
 /// Most bytes of the records of one request. A single record may be larger.
 const BYTES_MAX: u32 = 1 << 20;
+/// The memory of an answer for each byte of its jobs: the records, and their encoding as text.
+const ANSWER_FACTOR: usize = 3;
+/// With less spare memory than this, a take waits for the memory of a whole answer.
+const SPARE_BYTES_MIN: usize = 256 << 10;
 /// Shortest time between two passes over the leaders. A replica may show work that its leader does not give out.
 const PASS_MIN: Duration = Duration::from_millis(20);
 /// A request waits at least this long for its quota.
@@ -145,8 +149,21 @@ impl<'a> WorkQueues<'a> {
     }
 }
 
+/// Reserves the memory for an answer, and returns how many bytes of jobs fit into it.
+async fn reserve(budget: &mut impl ResponseBudget) -> u32 {
+    let whole = narrow(BYTES_MAX.into()) * ANSWER_FACTOR;
+    let spare = budget.reserve_spare(whole);
+    if spare >= SPARE_BYTES_MIN {
+        return u32::try_from(spare / ANSWER_FACTOR).map_or(BYTES_MAX, |bytes| bytes.min(BYTES_MAX));
+    }
+    budget.shrink(0);
+    budget.grow(whole).await;
+    BYTES_MAX
+}
+
 impl QueueGateway<'_> {
-    /// Locks up to `count` records, within the quota of `meter`. Returns none after `wait`, or when the node stops.
+    /// Locks up to `count` records, within the quota of `meter`. `budget` then has the memory for an answer with them.
+    /// Returns none after `wait`, or when the node stops.
     ///
     /// Without a record, it fails if it could not ask the leader of a partition. If the caller stops waiting, records may
     /// stay locked until their locks end.
@@ -155,6 +172,7 @@ impl QueueGateway<'_> {
         count: u32,
         wait: Duration,
         meter: &Meter,
+        budget: &mut impl ResponseBudget,
     ) -> Result<Vec<LockedJob>, BrokerError> {
         let (context, effects) = (self.queues.context, self.queues.context.effects());
         let (deadline, quota_wait) = (effects.after(wait), wait.max(QUOTA_WAIT_MIN));
@@ -167,11 +185,13 @@ impl QueueGateway<'_> {
             leaders.rotate_left(first);
             let mut outcome = Ok(Vec::new());
             for leader in leaders {
-                match Box::pin(self.take_at(leader, count, meter, (quota_deadline, quota_wait))).await {
+                match Box::pin(self.take_at(leader, count, meter, budget, (quota_deadline, quota_wait))).await
+                {
                     Ok(jobs) if jobs.is_empty() => {}
                     Ok(jobs) => return Ok(jobs),
                     Err(error) => outcome = Err(error),
                 }
+                budget.shrink(0);
             }
             let is_final = outcome.as_ref().is_err_and(|error| error.reply().retry == Retry::Never);
             if is_final || effects.has_passed(deadline) {
@@ -192,6 +212,7 @@ impl QueueGateway<'_> {
         leader: Option<NodeId>,
         records_max: u32,
         meter: &Meter,
+        budget: &mut impl ResponseBudget,
         (quota_deadline, quota_wait): (Deadline, Duration),
     ) -> Result<Vec<LockedJob>, BrokerError> {
         let (context, effects) = (self.queues.context, self.queues.context.effects());
@@ -201,11 +222,13 @@ impl QueueGateway<'_> {
         let mut admitted = effects.by(until, meter.admit_page()).await.ok_or_else(late)?;
         let allowed =
             admitted.as_ref().and_then(|admitted| u32::try_from(meter.fetch_bytes_max(admitted)).ok());
+        let reserved =
+            effects.by(until, reserve(budget)).await.ok_or_else(|| not_ready!("memory for jobs"))?;
         let request = Request::Queues(QueueRequest::Take(TakeRequest {
             group: self.group.to_owned(),
             generation: self.generation,
             records_max,
-            bytes_max: allowed.unwrap_or(BYTES_MAX).min(BYTES_MAX),
+            bytes_max: allowed.unwrap_or(BYTES_MAX).min(reserved),
             wait_ms: 0,
             acknowledgements: Vec::new(),
         }));

@@ -89,7 +89,13 @@ struct Batched {
     places: Vec<(Partition, u32)>,
 }
 
-impl NewRecord<'_> {
+impl<'a> NewRecord<'a> {
+    /// A record with a key and a value.
+    #[must_use]
+    pub fn of(key: &'a [u8], value: &'a [u8]) -> Self {
+        Self { key: Some(key.into()), value: Some(value.into()), ..Self::default() }
+    }
+
     /// Key and value, then the name and the value of each header.
     fn fields(&self) -> impl Iterator<Item = Option<&[u8]>> {
         let headers = self.headers.iter().flat_map(|(name, value)| [Some(&**name), value.as_deref()]);
@@ -97,7 +103,13 @@ impl NewRecord<'_> {
     }
 }
 
-impl ChannelAppend<'_> {
+impl<'a> ChannelAppend<'a> {
+    /// Records for the current generation of `channel`, without an idempotency key.
+    #[must_use]
+    pub const fn of(channel: &'a str, records: &'a [NewRecord<'a>]) -> Self {
+        Self { channel, generation: None, idempotency_key: None, records }
+    }
+
     /// About the size of the records as one batch.
     pub(crate) fn bytes(&self) -> usize {
         let fields = self.records.iter().flat_map(NewRecord::fields);

@@ -145,8 +145,9 @@ impl Records<'_> {
     /// # Errors
     /// [`BrokerError`]; `offset` must be the end of a batch.
     pub async fn chain_at(self, log: LogId, offset: Offset) -> Result<Chain, BrokerError> {
-        // A chain can confirm a guess of the records.
-        self.context.check_log(Operation::Read, log)?;
+        // A chain can confirm a guess of the records. An observer compares replicas, and shows only the result.
+        let needed = if self.context.is_observer() { Operation::Describe } else { Operation::Read };
+        self.context.check_log(needed, log)?;
         let (reader, _) = self.context.reader(log, true).await?;
         self.read_log(log, move || reader.chain_at(offset)).await
     }

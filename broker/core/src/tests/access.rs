@@ -28,6 +28,8 @@ const FREE: &[(&str, &str)] = &[
     ("answer", "calls a method with a check"),
     ("call", "the node that answers has the check"),
     ("append_records", "the node that answers has the check"),
+    ("append_records_unless", "the node that answers has the check"),
+    ("observer", "it has fewer permissions than any caller"),
     ("call_node", "the node that answers has the check"),
     ("call_all", "the node that answers has the check"),
     ("effects", "says nothing about the cluster"),

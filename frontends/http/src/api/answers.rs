@@ -14,7 +14,7 @@ use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 
 use super::requests::{Permission, Quota};
-use crate::admin::operations::QueuedRecord;
+use crate::operations::QueuedRecord;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Alive {

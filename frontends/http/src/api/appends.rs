@@ -18,8 +18,8 @@ use tidelog_wire::ids::{Generation, Offset, Partition};
 
 use super::Call;
 use super::requests::{ChannelPath, Encoding, HeaderBody, RecordBody};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::operations;
+use crate::problem::Problem;
 pub(super) use batch::BatchBody;
 
 const IDEMPOTENCY_KEY: &str = "Idempotency-Key";

@@ -6,7 +6,6 @@
 //!
 //! Not here: waiting (`operations::follow`), and the end of a stream with its login or its node (`guard`).
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -21,9 +20,9 @@ use super::Call;
 use super::handlers::Answered;
 use super::routes::EVENTS;
 use super::search::{ChannelRecord, SearchQuery};
-use crate::admin::caller::HttpCaller;
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::operations;
+use crate::problem::Problem;
 
 pub(super) const LAST_EVENT_ID: (&str, &str) = (
     "Last-Event-ID",
@@ -33,8 +32,6 @@ pub(super) const LAST_EVENT_ID: (&str, &str) = (
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// An id grows with the partitions. With more of them, only the end of each page has one.
 const PARTITIONS_WITH_IDS_MAX: usize = 256;
-/// Events are written together up to this size.
-const CHUNK_BYTES: usize = 32 << 10;
 
 pub(super) async fn follow_records(call: Call) -> Answered {
     let mut query: SearchQuery = call.parameters()?;
@@ -48,7 +45,6 @@ pub(super) async fn follow_records(call: Call) -> Answered {
     let stream = Stream {
         caller: call.caller,
         search: Search { count, ..search },
-        records: VecDeque::new(),
         sent: SearchPosition::default(),
         unavailable: Vec::new(),
     };
@@ -68,10 +64,7 @@ pub(super) async fn follow_records(call: Call) -> Answered {
 
 struct Stream {
     caller: HttpCaller,
-    /// Its position is behind `records`.
     search: Search,
-    /// The rest of the last page.
-    records: VecDeque<FoundRecord>,
     /// The last id.
     sent: SearchPosition,
     /// What the last event `unavailable` has said.
@@ -80,43 +73,34 @@ struct Stream {
 
 impl Stream {
     async fn next_chunk(&mut self) -> Result<String, Problem> {
-        let mut text = self.rest_of_page();
-        if !text.is_empty() {
-            return Ok(text);
-        }
         let page = operations::follow(&self.caller, &mut self.search, HEARTBEAT).await?;
-        text.extend(page.gaps.iter().map(|gap| event("gap", None, gap)));
+        let mut text: String = page.gaps.iter().map(|gap| event("gap", None, gap)).collect();
         let (partitions, reason) =
             page.unavailable.map(|some| (some.partitions, some.reason)).unwrap_or_default();
         if partitions != self.unavailable {
             text += &event("unavailable", None, &json!({ "partitions": partitions, "reason": reason }));
         }
-        (self.records, self.unavailable) = (page.records.into(), partitions);
-        text += &self.rest_of_page();
+        self.unavailable = partitions;
+        self.add_records(page.records, &mut text);
         Ok(if text.is_empty() { ":\n\n".to_owned() } else { text })
     }
 
-    /// The next events of the page. It ends with its position, unless its last record has that id.
-    fn rest_of_page(&mut self) -> String {
-        let mut text = String::new();
-        while let Some(found) = self.records.pop_front() {
+    /// Adds the events of a page. It ends with its position, unless its last record has that id.
+    fn add_records(&mut self, records: Vec<FoundRecord>, text: &mut String) {
+        for found in records {
             let id = (self.sent.partitions.len() <= PARTITIONS_WITH_IDS_MAX).then(|| {
                 self.sent.advance(found.partition, found.record.offset.plus(1));
                 self.search.token(self.caller.origin(), &self.sent)
             });
-            text += &event("record", id.as_deref(), &ChannelRecord::from(found));
-            if text.len() >= CHUNK_BYTES {
-                return text;
-            }
+            *text += &event("record", id.as_deref(), &ChannelRecord::from(found));
         }
         let partitions = self.search.position.iter().flat_map(|position| &position.partitions);
         let reached = SearchPosition::at(partitions.map(|rest| rest.map(|rest| rest.start)));
         if reached != self.sent {
             let id = self.search.token(self.caller.origin(), &reached);
-            text += &event("position", Some(&id), &json!({ "generation": self.search.generation }));
+            *text += &event("position", Some(&id), &json!({ "generation": self.search.generation }));
             self.sent = reached;
         }
-        text
     }
 }
 

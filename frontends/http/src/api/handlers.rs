@@ -27,12 +27,11 @@ use super::requests::{self, IsolationName, Permission, Quota, ResetTarget};
 use super::routes::PROMETHEUS;
 pub(super) use super::search::search_records;
 use super::{Call, answers};
-use crate::admin::operations::{
+use crate::operations::{
     self, COMPARED_MAX, Chains, ChannelDraft, ComparedPartition, ComparedReplica, GroupDetail, ListedChannel,
     NamedQueue, RecordQuery, ResetPreview,
 };
-use crate::admin::problem::Problem;
-use crate::log_lines::LOG_LINES;
+use crate::problem::Problem;
 
 pub(super) type Answered = Result<Response, Problem>;
 
@@ -64,7 +63,9 @@ pub(super) async fn readiness(broker: Arc<Broker>) -> Response {
 pub(super) async fn metrics(call: Call) -> Answered {
     call.caller.viewing()?.check(Operation::Describe, ResourceKind::Cluster, "")?;
     // All who may see the cluster get the same page.
-    let page = call.caller.state().broker.monitoring().metrics_page(LOG_LINES.lost()).await;
+    let state = call.caller.state();
+    let lost_log_lines = state.lost_log_lines.map_or(0, |count| count());
+    let page = state.observer.monitoring().metrics_page(lost_log_lines).await;
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], page).into_response())
 }
 

@@ -12,7 +12,7 @@ use tidelog_wire::lengths::narrow;
 use super::Call;
 use super::handlers::{Answered, done, shown};
 use super::search::ChannelRecord;
-use crate::admin::problem::{Problem, Refusal};
+use crate::problem::{Problem, Refusal};
 
 /// Most jobs of one request.
 const JOBS_MAX: u32 = 500;
@@ -87,8 +87,9 @@ pub(super) async fn subscribe(call: Call) -> Answered {
 
 pub(super) async fn take_jobs(call: Call) -> Answered {
     let (TakeQuery { path, count, wait_ms }, broker) = (call.parameters()?, call.caller.acting()?);
-    let (wait, meter) = (Duration::from_millis(wait_ms.into()), broker.access().meter());
-    let jobs = gateway(&broker, &path).await?.take(count.unwrap_or(1), wait, &meter).await?;
+    let wait = Duration::from_millis(wait_ms.into());
+    let queue = gateway(&broker, &path).await?;
+    let jobs = call.caller.acting_session()?.take(queue, count.unwrap_or(1), wait).await?;
     let job = |LockedJob { log, record, deliveries, lock_ms, receipt }| {
         let record = FoundRecord::whole(log.partition, &record).into();
         Job { receipt, deliveries, lock_ms, generation: log.generation, record }

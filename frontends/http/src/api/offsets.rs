@@ -9,8 +9,8 @@ use tidelog_wire::ids::{Generation, Offset, Partition};
 
 use super::Call;
 use super::handlers::{Answered, done, shown};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::operations;
+use crate::problem::Problem;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct OffsetsPath {

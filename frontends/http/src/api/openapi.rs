@@ -5,9 +5,9 @@ use serde_json::{Map, Value, json};
 
 use super::routes::{BYTES, Content, EVENTS, JSON, Needs, PROMETHEUS, Parsing, ROUTES, Route};
 use super::schema;
-use crate::admin::AdminState;
-use crate::admin::caller::WithoutLogin;
-use crate::admin::problem::ErrorBody;
+use crate::AdminState;
+use crate::caller::WithoutLogin;
+use crate::problem::ErrorBody;
 
 const ABOUT: &str = "Any node answers for the whole cluster. A number that is null is unknown, and never means 0. Later \
                      releases may add fields to answers. On a loopback address, states and lists need no login.";

@@ -8,7 +8,7 @@ use tidelog_messages::access::Operation;
 use tidelog_messages::quotas::RATE_MAX;
 use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, TimestampMs};
 
-use crate::admin::operations::{COMPARED_MAX, QueuedRecord};
+use crate::operations::{COMPARED_MAX, QueuedRecord};
 
 #[derive(JsonSchema)]
 pub(super) struct NoParameters {}

@@ -13,8 +13,8 @@ use tidelog_messages::protocol::{
 
 use super::schema::{Describe, of};
 use super::{Call, answers, appends, events, handlers, jobs, offsets, requests};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::operations;
+use crate::problem::Problem;
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const EVENTS: &str = "text/event-stream";

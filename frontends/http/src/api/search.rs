@@ -18,9 +18,9 @@ use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 use super::offsets::NextOffset;
 use super::requests::IsolationName;
 use super::{Call, answers};
-use crate::admin::caller::HttpCaller;
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::operations;
+use crate::problem::Problem;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct SearchQuery {

@@ -7,7 +7,7 @@ use super::verdict::RenderedVerdict;
 use super::visit::{Page, Visit, link};
 use super::widgets::{self, DOCUMENTATION};
 use super::{contents, text};
-use crate::admin::operations;
+use crate::operations;
 
 /// The value of `done` after a change, and what the next page says. A link cannot choose the words.
 const DONE: [(&str, &str); 20] = [

@@ -22,7 +22,7 @@ use maud::html;
 
 use super::visit::{Outcome, Page, Visit, link, within};
 use super::widgets;
-use crate::admin::problem::Problem;
+use crate::problem::Problem;
 pub(super) use records::Tail;
 
 /// Longest wait for a page that changes by itself.

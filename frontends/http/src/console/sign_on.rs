@@ -18,9 +18,9 @@ use tidelog_oidc::{Console, FLOW_MAX};
 
 use super::visit::{Fields, link};
 use super::{Pairs, Shared, respond};
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
-use crate::tokens::{RETURN_PATH, token_error, token_login};
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
+use tidelog_server::tokens::{RETURN_PATH, token_error, token_login};
 
 pub(super) const BEGIN_PATH: &str = "/console/oidc/begin";
 /// Longest address of a page to return to. It must fit into a cookie.

@@ -34,7 +34,7 @@ use super::pages::{Kind, Route, Tail};
 use super::visit::{Visit, region};
 use super::widgets::Tone;
 use super::{text, verdict};
-use crate::admin::problem::Problem;
+use crate::problem::Problem;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A feed pauses this many times as long as it took to compute, for each open feed.

@@ -10,9 +10,9 @@ use tidelog_wire::lengths::wide;
 use super::text;
 use super::visit::{link, region, within};
 use super::widgets::{self, Tone, prose};
-use crate::admin::caller::HttpCaller;
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::operations;
+use crate::problem::Problem;
 
 /// Longest wait for the verdict. A stream must send it before the script gives up, after 5 s.
 const WAIT_SECONDS: u64 = 3;

@@ -9,8 +9,8 @@ use axum::http::{HeaderValue, StatusCode};
 use maud::{Markup, PreEscaped};
 
 use super::plots;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// One request for a page.
 pub(super) struct Visit {

@@ -9,7 +9,7 @@ use tidelog_wire::lengths::wide;
 
 use super::visit::{Page, Visit, link};
 use super::{contents, text};
-use crate::admin::problem::Problem;
+use crate::problem::Problem;
 
 /// Rows on one page of a list.
 pub(super) const ROWS: usize = 50;

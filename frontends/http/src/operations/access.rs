@@ -6,9 +6,9 @@ use tidelog_messages::protocol::{AccessRequest, Answer, Request};
 use tidelog_tls::scram;
 
 use super::call;
-use crate::admin::caller::HttpCaller;
-use crate::admin::logins::PASSWORD_BYTES_MAX;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
+use tidelog_server::session::PASSWORD_BYTES_MAX;
 
 /// The names of all users.
 pub(crate) async fn users(caller: &HttpCaller) -> Result<Vec<String>, Problem> {

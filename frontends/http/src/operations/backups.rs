@@ -16,8 +16,8 @@ use tidelog_wire::ids::TimestampMs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::{Problem, Refusal};
+use crate::caller::HttpCaller;
+use crate::problem::{Problem, Refusal};
 
 /// Most backups in the list.
 const BACKUPS_MAX: usize = 1000;

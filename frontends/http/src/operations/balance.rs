@@ -5,8 +5,8 @@ use tidelog_messages::protocol::{
 };
 
 use super::call;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// Whether the cluster is balanced, and its coming moves.
 pub(crate) async fn balance_plan(caller: &HttpCaller) -> Result<BalancePlan, Problem> {

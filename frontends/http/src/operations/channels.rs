@@ -13,8 +13,8 @@ use tidelog_messages::protocol::{
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 use super::call;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// The names of the channels that a caller may see.
 pub(crate) type ChannelNames = BTreeMap<Generation, String>;

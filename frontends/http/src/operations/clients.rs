@@ -6,13 +6,13 @@ use tidelog_messages::protocol::{
 use tidelog_wire::cluster_name::ClusterName;
 
 use super::may_see_users;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// What people call the cluster. It needs no login, so that they know where they enter a password. `None` while the
 /// node starts.
 pub(crate) fn cluster_label(caller: &HttpCaller) -> Option<String> {
-    let broker = &caller.state().broker;
+    let broker = &caller.state().observer;
     Some(ClusterName::or_id(broker.cluster().name().ok()?, broker.identity()?.cluster))
 }
 

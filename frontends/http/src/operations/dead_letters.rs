@@ -16,8 +16,8 @@ use tidelog_wire::lengths::{narrow, wide};
 use super::call;
 use super::channels::{find_channel, log_end};
 use super::share_groups::{NamedQueue, share_group};
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::{Problem, Refusal};
+use crate::caller::HttpCaller;
+use crate::problem::{Problem, Refusal};
 
 /// Most retries in one request. A leader refuses it unless the queue has space for all.
 const RETRIES_MAX: usize = 256;

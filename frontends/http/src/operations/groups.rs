@@ -19,8 +19,8 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 use super::call;
 use super::channels::{channel_names, find_channel, log_end, log_of};
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::{Problem, Refusal};
+use crate::caller::HttpCaller;
+use crate::problem::{Problem, Refusal};
 
 /// Partitions whose leaders are asked at the same time.
 const ASKED_AT_ONCE: usize = 16;

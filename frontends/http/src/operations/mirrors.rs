@@ -6,8 +6,8 @@ use tidelog_messages::protocol::{
 };
 
 use super::call;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// All mirrors, by name.
 pub(crate) async fn mirrors(caller: &HttpCaller) -> Result<Vec<MirrorStatus>, Problem> {

@@ -15,8 +15,8 @@ use tidelog_wire::lengths::narrow;
 use super::call;
 use super::channels::{find_channel, log_end, log_of};
 use super::groups::describe;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::{Problem, Refusal};
+use crate::caller::HttpCaller;
+use crate::problem::{Problem, Refusal};
 
 /// The generation of `channel`, and the offset of `group` in each partition. A missing group has none.
 pub(crate) async fn committed(

@@ -4,8 +4,8 @@ use tidelog_messages::protocol::{AccessRequest, Request};
 use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 
 use super::call;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// All quotas, ascending by entity.
 pub(crate) async fn quotas(caller: &HttpCaller) -> Result<Vec<(Entity, Rates)>, Problem> {

@@ -16,8 +16,8 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 
 use super::call;
 use super::channels::{find_channel, log_of};
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// Most records in one page.
 const RECORDS_MAX: u32 = 500;

@@ -19,8 +19,8 @@ use tidelog_wire::lengths::narrow;
 use tokio::time::{Instant, timeout_at};
 
 use super::channels::find_channel;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// Most partitions in one comparison.
 pub(crate) const COMPARED_MAX: u32 = 100;

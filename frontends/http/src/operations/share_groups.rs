@@ -8,8 +8,8 @@ use tidelog_wire::ids::LogId;
 
 use super::call;
 use super::channels::channel_names;
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// One share group, as far as the caller may see its channels.
 #[derive(Clone, Debug)]

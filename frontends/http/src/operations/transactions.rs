@@ -10,8 +10,8 @@ use tidelog_messages::protocol::{
 
 use super::call;
 use super::channels::{ChannelNames, channel_names};
-use crate::admin::caller::HttpCaller;
-use crate::admin::problem::Problem;
+use crate::caller::HttpCaller;
+use crate::problem::Problem;
 
 /// Longest wait for another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);

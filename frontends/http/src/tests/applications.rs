@@ -7,7 +7,6 @@ use tidelog_wire::ids::{LogId, Offset, Partition};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::time::timeout;
 
-use super::super::places::PLACES_MAX;
 use super::super::stall::Socket;
 use super::console::create;
 use super::*;

@@ -4,7 +4,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::super::guard::BODY_BYTES_MAX;
-use super::super::places::PLACES_MAX;
 use super::client::read;
 use super::*;
 
@@ -201,7 +200,8 @@ async fn a_change_is_completed_after_its_client_has_gone() {
     let (node, (listener, address)) = (TestNode::start().await, client::bound("127.0.0.1"));
     let (broker, settings) = (node.broker(tidelog_broker::test_node::LIMITS), AdminSettings::default());
     let routes = Router::new().route("/change", axum::routing::post(change));
-    let _front_end = AdminFrontEnd::serve(broker, listener, settings, Purpose::Everything, routes).unwrap();
+    let _front_end =
+        AdminFrontEnd::serve(clients(&broker), listener, settings, Purpose::Everything, routes).unwrap();
     let mut socket = TcpStream::connect(address).await.unwrap();
     socket.write_all(b"POST /change HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     assert_eq!(done.recv().await, Some("begun"));

@@ -17,6 +17,8 @@ use tidelog_wire::ids::NodeId;
 use tokio_rustls::TlsConnector;
 
 use super::super::api::routes::{Content, Route};
+use tidelog_server::session::{ConnectionLimits, RequestMemory};
+
 use super::super::api::schema;
 use super::super::caller::HttpCaller;
 use super::super::problem::ErrorBody;
@@ -54,6 +56,24 @@ fn pages() -> Router<AdminState> {
     Router::new().route("/test/form", get(form).post(send)).route("/test/stream", get(stream))
 }
 
+/// The most connections of a front-end in these tests.
+pub(super) const CONNECTIONS_MAX: usize = 192;
+/// Its places for event streams and waiting requests.
+pub(super) const PLACES_MAX: usize = CONNECTIONS_MAX / 3;
+
+pub(super) fn clients(broker: &Arc<Broker>) -> Arc<Clients> {
+    let limits = ConnectionLimits {
+        connections: CONNECTIONS_MAX,
+        requests: 1,
+        bytes: 32 << 20,
+        all_answer_bytes: 48 << 20,
+        stall: Duration::from_secs(30),
+        hello: Duration::from_secs(10),
+        answer_bytes_per_second_min: 256 << 10,
+    };
+    Clients::new(broker, Http::NAME, limits, RequestMemory::new(broker, limits.bytes))
+}
+
 /// A listener that the front-end takes for one on `host`, and its real address. So no test is open to other machines.
 pub(super) fn bound(host: &str) -> (Bound, SocketAddr) {
     let Bound { listener, address } = Bound::of(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();
@@ -65,7 +85,7 @@ impl Served {
         let (listener, address) = bound(host);
         let routes = api::router(Purpose::Everything).merge(super::super::console::router()).merge(pages());
         let front_end =
-            AdminFrontEnd::serve(Arc::clone(&broker), listener, settings, Purpose::Everything, routes);
+            AdminFrontEnd::serve(clients(&broker), listener, settings, Purpose::Everything, routes);
         Self { front_end: front_end.unwrap(), address, broker, tls: None }
     }
 

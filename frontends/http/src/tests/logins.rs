@@ -4,7 +4,7 @@ use tidelog_broker::test_node::{LIMITS, acl, change_access};
 use tidelog_messages::protocol::AccessRequest;
 
 use super::super::api::routes::{Needs, Route};
-use super::super::logins::SESSIONS_PER_USER_MAX;
+use super::super::logins::LOGINS_PER_USER_MAX;
 use super::*;
 
 fn orders() -> Value {
@@ -26,7 +26,7 @@ async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login()
     let node = TestNode::start().await;
     let (broker, settings) = (node.broker(LIMITS), AdminSettings::default());
     let without_tls = AdminFrontEnd::serve(
-        broker,
+        clients(&broker),
         client::bound("0.0.0.0").0,
         settings,
         Purpose::Everything,
@@ -216,7 +216,7 @@ async fn many_logins_of_one_user_end_only_the_oldest_of_this_user() {
         served.set_user(user, "secret", &[]).await;
         first.push(served.client().logged_in(user, "secret").await);
     }
-    for _ in 0..SESSIONS_PER_USER_MAX {
+    for _ in 0..LOGINS_PER_USER_MAX {
         served.client().logged_in("bob", "secret").await;
     }
     assert_eq!(first[0].read("/v1/session").await["user"], "alice");
@@ -228,7 +228,7 @@ async fn a_session_expires() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     served.set_user("alice", "secret", &[]).await;
-    let logins = Logins::lasting(Arc::clone(&served.broker), Duration::from_millis(1)).unwrap();
+    let logins = Logins::lasting(clients(&served.broker), Duration::from_millis(1)).unwrap();
     let (from, user, password) = (served.address.ip(), "alice".to_owned(), "secret".to_owned());
     let secret = logins.log_in(from, user, password).await.unwrap();
     if let Some(session) = logins.of_browser(&secret) {

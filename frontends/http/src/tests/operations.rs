@@ -9,7 +9,7 @@ use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
 use tidelog_wire::murmur2::partition_of;
 
 use super::*;
-use crate::server::sources::SourceFiles;
+use tidelog_server::SourceFiles;
 
 const NONE: Value = Value::Null;
 const ORDERS: &str = "/v1/channels/orders";

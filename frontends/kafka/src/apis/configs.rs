@@ -17,9 +17,9 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::SettingInfo;
 
 use super::{metadata, node_configs};
-use crate::kafka::brokers::serving;
-use crate::kafka::connection::Client;
-use crate::kafka::errors::{self, Refused};
+use crate::brokers::serving;
+use crate::connection::Client;
+use crate::errors::{self, Refused};
 use tidelog_broker::{
     Broker, BrokerError, DescribedSetting, Setting, SettingChange, SettingSource, ValueType,
 };
@@ -40,7 +40,7 @@ const DEFAULT: i8 = 5;
 const OF_GROUP: i8 = 8;
 
 pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
-    let (broker, is_documented) = (&client.broker, request.include_documentation);
+    let (broker, is_documented) = (client.broker(), request.include_documentation);
     broker.catch_up_catalogue().await;
     let (mut results, mut seen) = (Vec::with_capacity(request.resources.len()), BTreeSet::new());
     for resource in request.resources {
@@ -132,7 +132,7 @@ const fn type_number(value_type: ValueType) -> i8 {
 
 /// The settings of this node. An empty name stands for all nodes.
 fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
-    let broker = &client.broker;
+    let broker = client.broker();
     if !name.is_empty() && name != broker.node().to_string() {
         let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
         return Err((ErrorCode::INVALID_REQUEST, message));
@@ -167,7 +167,7 @@ pub(super) async fn list(
 ) -> ListConfigResourcesResponse {
     let failed =
         |error_code| ListConfigResourcesResponse { error_code, ..ListConfigResourcesResponse::default() };
-    let (broker, types) = (&client.broker, &request.resource_types);
+    let (broker, types) = (client.broker(), &request.resource_types);
     if let Err(error) = broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "") {
         return failed(errors::of_any(&error));
     }

@@ -9,7 +9,7 @@ use tidelog_messages::kafka::{
 use tidelog_wire::lengths::wide;
 
 use super::create_topics::{check_assigned, nodes};
-use crate::kafka::errors::{self, Refused};
+use crate::errors::{self, Refused};
 
 pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());

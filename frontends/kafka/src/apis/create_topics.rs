@@ -17,8 +17,8 @@ use tidelog_wire::ids::{ChannelUuid, Generation};
 use tidelog_wire::lengths::wide;
 
 use super::configs;
-use crate::kafka::KafkaSettings;
-use crate::kafka::errors::{self, Refused};
+use crate::KafkaSettings;
+use crate::errors::{self, Refused};
 
 /// A channel has 1, 3 or 5 replicas.
 const REPLICAS_MAX: i16 = 5;

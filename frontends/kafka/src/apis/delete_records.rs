@@ -9,8 +9,8 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::Offset;
 
-use crate::kafka::errors;
-use crate::kafka::partitions::offset;
+use crate::errors;
+use crate::partitions::offset;
 
 /// Offset in `DeleteRecords` that stands for the high watermark.
 const ALL_RECORDS: i64 = -1;

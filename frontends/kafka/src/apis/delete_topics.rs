@@ -8,7 +8,7 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::CHANNELS_PER_REQUEST_MAX;
 use tidelog_wire::ids::Generation;
 
-use crate::kafka::errors;
+use crate::errors;
 
 /// First version of `DeleteTopics` that names topics by id.
 const TOPIC_IDS_FROM: i16 = 6;

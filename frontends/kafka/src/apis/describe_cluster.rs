@@ -5,15 +5,15 @@ use tidelog_messages::kafka::{
 };
 
 use super::authorized;
-use crate::kafka::brokers::{controller, serving};
-use crate::kafka::connection::Client;
-use crate::kafka::errors::refusal;
+use crate::brokers::{controller, serving};
+use crate::connection::Client;
+use crate::errors::refusal;
 
 /// `endpoint_type` of brokers. Clients of controllers are not served.
 const BROKERS: i8 = 1;
 
 pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> DescribeClusterResponse {
-    let broker = &client.broker;
+    let broker = client.broker();
     let failed = |code, message| refusal!(DescribeClusterResponse, (code, message));
     if request.endpoint_type != BROKERS {
         let message = "this node serves clients of brokers (endpoint type 1) only";

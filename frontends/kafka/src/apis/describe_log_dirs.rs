@@ -8,8 +8,8 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::Partition;
 
-use crate::kafka::errors;
-use crate::kafka::partitions::offset;
+use crate::errors;
+use crate::partitions::offset;
 use tidelog_broker::Broker;
 
 /// A node has one data directory. Clients get this name instead of its path.

@@ -10,7 +10,7 @@ use tidelog_messages::kafka::{
 };
 
 use super::metadata;
-use crate::kafka::connection::Client;
+use crate::connection::Client;
 
 /// Most partitions in a page, as in Kafka.
 pub(super) const PAGE_PARTITIONS_MAX: usize = 2000;

@@ -1,4 +1,4 @@
-//! `Fetch`: committed batches of several partitions, with or without a [session](crate::kafka::sessions).
+//! `Fetch`: committed batches of several partitions, with or without a [session](crate::sessions).
 //!
 //! For `read_committed`, the broker has replaced the aborted batches. So the list of aborted transactions is empty.
 //!
@@ -18,15 +18,15 @@ use tidelog_messages::kafka::{
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::records::instead_of_removed;
 
-use crate::budget::ResponseBudget;
-use crate::kafka::brokers::{address_of, endpoints, leader_hint};
-use crate::kafka::connection::Client;
-use crate::kafka::errors;
-use crate::kafka::partitions::{check_epoch, isolation, offset, topic_ref};
-use crate::kafka::sessions::{self, Ends, FAILED_MAX, Key, Session, Topic};
+use crate::brokers::{address_of, endpoints, leader_hint};
+use crate::connection::Client;
+use crate::errors;
+use crate::partitions::{check_epoch, isolation, offset, topic_ref};
+use crate::sessions::{self, Ends, FAILED_MAX, Key, Session, Topic};
 use tidelog_broker::{
     Broker, BrokerError, FetchLimits, Fetched, FoundChannel, Isolation, LogFetch, ReadFrom, Source,
 };
+use tidelog_server::session::ResponseBudget;
 
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;
@@ -67,9 +67,9 @@ pub(super) async fn answer(
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let limits = FetchLimits { bytes_min: size(request.min_bytes), bytes_max: size(request.max_bytes), wait };
-    let mut budget = ResponseBudget::new(Arc::clone(&client.budget));
+    let mut budget = client.session.response_memory();
     // The fetches of a connection run one after the other.
-    let mut slot = client.session.lock().await;
+    let mut slot = client.fetch_session.lock().await;
     client.fetches.fetch_add(1, Ordering::Relaxed);
     let session = match session_of(client, &mut slot, version, &request) {
         Ok(session) => session,
@@ -116,7 +116,7 @@ pub(super) async fn postponed(client: &Client, version: i16, request: &FetchRequ
     if matches!(request.session_epoch, NO_SESSION | NEW_SESSION) {
         return FetchResponse::default();
     }
-    let mut slot = client.session.lock().await;
+    let mut slot = client.fetch_session.lock().await;
     match session_of(client, &mut slot, version, request) {
         Ok(session) => {
             *slot = session;
@@ -133,7 +133,7 @@ fn session_of(
     version: i16,
     request: &FetchRequest,
 ) -> Result<Option<Session>, ErrorCode> {
-    let (sessions, broker) = (&client.shared.sessions, &client.broker);
+    let (sessions, broker) = (&client.shared.sessions, client.broker());
     match request.session_epoch {
         NO_SESSION => {
             let last = slot.take_if(|session| session.is_implicit() || session.id() == request.session_id);
@@ -237,7 +237,7 @@ async fn read(
     let Fetcher { client, version, .. } = fetcher;
     let mut data: Vec<Read> = Vec::with_capacity(partitions.len());
     let mut places = Vec::with_capacity(partitions.len());
-    let starts = starts(&client.broker, version, &partitions);
+    let starts = starts(client.broker(), version, &partitions);
     let mut sources = sources(fetcher, &starts).await.into_iter();
     for (place, ((key, partition), start)) in partitions.into_iter().zip(starts).enumerate() {
         let asked = match start {
@@ -260,7 +260,7 @@ async fn read(
     let first = turn.checked_rem(places.len()).unwrap_or(0);
     places.rotate_left(first);
     let requests: Vec<LogFetch> = places.iter().map(|(_, fetch, _)| *fetch).collect();
-    let fetched = client.broker.records().fetch_many(&requests, limits, budget).await;
+    let fetched = client.broker().records().fetch_many(&requests, limits, budget).await;
     for ((place, LogFetch { log, offset: from, any_replica, .. }, epoch), fetched) in
         places.into_iter().zip(fetched)
     {
@@ -269,7 +269,7 @@ async fn read(
         // while librdkafka validates its position in the old one, librdkafka could report a truncation.
         if !fetcher.rack.is_empty()
             && fetched.as_ref().is_ok_and(|fetched| !fetched.batches.is_empty())
-            && let Err(error_code) = check_epoch(client.broker.channels().leader_epoch(log), epoch)
+            && let Err(error_code) = check_epoch(client.broker().channels().leader_epoch(log), epoch)
         {
             *slot = failed(error_code);
             continue;
@@ -277,7 +277,7 @@ async fn read(
         *read = fetched.as_ref().ok().map(|fetched| (log, fetched.next_offset));
         *slot = fetched.map_or_else(
             |error| PartitionData {
-                current_leader: leader_hint(&client.broker, Some(log), &error),
+                current_leader: leader_hint(client.broker(), Some(log), &error),
                 ..failed(match any_replica {
                     true => ErrorCode::NOT_LEADER_OR_FOLLOWER,
                     false => errors::of_read(&error, version >= NOT_AVAILABLE_FROM),
@@ -337,7 +337,12 @@ async fn sources(
     }
     let reads: Vec<ReadFrom> = starts.iter().flatten().copied().collect();
     let has_address = |node| address_of(client, node).is_some();
-    client.zone_reads.lock().await.route(client.broker.records(), rack, isolation, has_address, &reads).await
+    client
+        .zone_reads
+        .lock()
+        .await
+        .route(client.broker().records(), rack, isolation, has_address, &reads)
+        .await
 }
 
 async fn resolve(
@@ -348,7 +353,7 @@ async fn resolve(
 ) -> Result<Asked, ErrorCode> {
     let any_replica = source == Source::ThisFollower;
     if !any_replica {
-        let diverged = diverging(&client.broker, start).await;
+        let diverged = diverging(client.broker(), start).await;
         if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
             return Ok(Asked::Answered(PartitionData { diverging_epoch, ..PartitionData::default() }));
         }

@@ -5,7 +5,7 @@ use tidelog_messages::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdRe
 use tidelog_wire::ids::ProducerId;
 
 use super::transactions::run;
-use crate::kafka::errors::{self, Knows};
+use crate::errors::{self, Knows};
 
 /// First version with [`ErrorCode::PRODUCER_FENCED`].
 const FENCED_FROM: i16 = 4;

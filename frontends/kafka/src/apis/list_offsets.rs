@@ -11,8 +11,8 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::{LogId, TimestampMs};
 
-use crate::kafka::errors;
-use crate::kafka::partitions::{check_epoch, isolation, offset};
+use crate::errors;
+use crate::partitions::{check_epoch, isolation, offset};
 
 /// Times with a special meaning.
 const LATEST: i64 = -1;

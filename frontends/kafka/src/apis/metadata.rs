@@ -17,16 +17,16 @@ use tidelog_messages::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewCha
 use tidelog_wire::ids::{ChannelUuid, NodeId};
 
 use super::authorized;
-use crate::kafka::brokers::{controller, serving};
-use crate::kafka::connection::Client;
-use crate::kafka::{KafkaSettings, errors};
+use crate::brokers::{controller, serving};
+use crate::connection::Client;
+use crate::{KafkaSettings, errors};
 
 /// The name of a topic that a client asks about. The error is the answer for a topic that this node does not know, or
 /// that the client may not see.
 type Asked = Result<String, MetadataResponseTopic>;
 
 pub(super) async fn answer(client: &Client, version: i16, request: MetadataRequest) -> MetadataResponse {
-    let broker = &client.broker;
+    let broker = client.broker();
     let topics = request.topics.filter(|topics| version > 0 || !topics.is_empty());
     let topics: Option<Vec<_>> = topics.map(|topics| once_each(topics).collect());
     let is_shown = |topic: &MetadataRequestTopic| {

@@ -5,8 +5,8 @@
 use tidelog_broker::{BrokerError, DescribedSetting, NewSettings, SettingSource, ValueType};
 
 use super::describe_topic_partitions::PAGE_PARTITIONS_MAX;
-use crate::kafka::brokers::{number_of, serving};
-use crate::kafka::connection::Client;
+use crate::brokers::{number_of, serving};
+use crate::connection::Client;
 
 /// The name of a broker setting, and that of the topic setting whose default it is.
 const DEFAULTS: [(&str, &str); 18] = [
@@ -33,7 +33,7 @@ const DEFAULTS: [(&str, &str); 18] = [
 /// The settings of a new topic that has none of its own, by their names for brokers. Leaves out the values that
 /// somebody has stored without effect.
 pub(super) fn defaults(client: &Client) -> Result<Vec<(&'static str, DescribedSetting)>, BrokerError> {
-    let broker = &client.broker;
+    let broker = client.broker();
     let replicas = broker.channels().copies(client.shared.settings.replicas(None));
     let all = broker.channels().settings_of_new("", &NewSettings::default(), replicas)?;
     let named = all.into_iter().filter_map(|described| {
@@ -51,7 +51,7 @@ type Fixed = (&'static str, ValueType, Option<String>);
 pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
     use ValueType::{Boolean, Int, List};
 
-    let (broker, settings) = (&client.broker, &client.shared.settings);
+    let (broker, settings) = (client.broker(), &client.shared.settings);
     let (limits, groups, id) = (broker.limits(), broker.limits().groups, number_of(broker.node()));
     let own = serving(client, &broker.cluster().metadata(Some(&[]))?.nodes)
         .into_iter()

@@ -10,8 +10,8 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::{LeaderEpoch, LogId};
 
-use crate::kafka::errors;
-use crate::kafka::partitions::{check_epoch, offset};
+use crate::errors;
+use crate::partitions::{check_epoch, offset};
 
 pub(super) async fn answer(
     broker: &Broker,

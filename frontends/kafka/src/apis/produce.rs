@@ -12,10 +12,10 @@ use tidelog_messages::kafka::{
 use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
 
 use super::transactions::protocol;
-use crate::kafka::brokers::{endpoints, leader_hint};
-use crate::kafka::connection::Client;
-use crate::kafka::errors::{self, Knows};
-use crate::kafka::partitions::{offset, topic_ref};
+use crate::brokers::{endpoints, leader_hint};
+use crate::connection::Client;
+use crate::errors::{self, Knows};
+use crate::partitions::{offset, topic_ref};
 
 /// `acks` of a client that wants no answer.
 pub(super) const ACKS_NONE: i16 = 0;
@@ -88,8 +88,8 @@ pub(super) async fn begin(
             // `zip` takes a result only after it has got a partition.
             let partitions = partition_data.into_iter().zip(&mut produced);
             let mut stamps = None;
-            let partitions =
-                partitions.map(|(data, produced)| answer(&client.broker, asked, &mut stamps, data, produced));
+            let partitions = partitions
+                .map(|(data, produced)| answer(client.broker(), asked, &mut stamps, data, produced));
             TopicProduceResponse { name, topic_id, partition_responses: partitions.collect() }
         });
         let responses: Vec<_> = responses.collect();

@@ -13,8 +13,8 @@ use tidelog_messages::kafka::{
 };
 
 use super::authorized;
-use crate::kafka::connection::Client;
-use crate::kafka::errors::{Refused, of_share_group, refusal};
+use crate::connection::Client;
+use crate::errors::{Refused, of_share_group, refusal};
 
 /// The answer to a request that has failed waits this long, because some clients repeat it at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -24,7 +24,7 @@ const ASSIGNED_BYTES_MAX: usize = 16 << 20;
 super::answers! {
     /// Answers a request about share groups, other than a fetch.
     async fn answer(client: &Client, request: Request, info: ClientInfo<'_>) {
-        let broker = &client.broker;
+        let broker = client.broker();
         match request {
             ShareGroupHeartbeat(asked) => heartbeat(broker, asked, info).await,
             ShareGroupDescribe(asked) => describe(broker, asked).await,

@@ -18,7 +18,7 @@ use tidelog_messages::kafka::{
 use tidelog_wire::ids::{ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd;
 
-use crate::kafka::errors::{self, Knows};
+use crate::errors::{self, Knows};
 
 /// Kafka's name of the feature, and its level with the protocol of KIP-890.
 const FEATURE: (&str, i16) = ("transaction.version", 2);

@@ -23,8 +23,8 @@ use tidelog_messages::protocol::{TokenError, TokenLogin};
 use tokio::time::Instant;
 
 use super::{Denied, Login, Mechanism, refused};
-use crate::kafka::connection::{Broken, End, Reply};
-use crate::tokens::TOKEN_SESSION_MAX;
+use crate::connection::{Broken, End, Reply};
+use tidelog_server::tokens::TOKEN_SESSION_MAX;
 
 /// kafkajs logs in before each request in the last 10 s of a session.
 const SESSION_MIN: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ const FETCH_LATE_MAX: Duration = Duration::from_secs(15);
 
 /// The login of a connection with a token.
 #[derive(Debug)]
-pub(in crate::kafka) struct TokenSession {
+pub(crate) struct TokenSession {
     user: String,
     ends: Instant,
     /// How long the node has held its requests back since the login.
@@ -43,28 +43,22 @@ pub(in crate::kafka) struct TokenSession {
 }
 
 /// What a session does with a request that the APIs do not get.
-pub(in crate::kafka) struct Intercepted {
-    pub(in crate::kafka) answer: Option<(ApiKey, Vec<Bytes>)>,
+pub(crate) struct Intercepted {
+    pub(crate) answer: Option<(ApiKey, Vec<Bytes>)>,
     /// The connection ends after all its answers.
-    pub(in crate::kafka) end: Option<End>,
+    pub(crate) end: Option<End>,
 }
 
 impl TokenSession {
     /// Also gives the roles to `broker`, which is that of the client.
-    pub(in crate::kafka) fn begin(broker: &Broker, login: TokenLogin) -> Self {
-        let session = Self::new(&login);
-        broker.set_roles(login.roles);
-        session
-    }
-
-    fn new(login: &TokenLogin) -> Self {
+    pub(crate) fn new(login: &TokenLogin) -> Self {
         let ends = Instant::now() + lifetime(login);
         Self { user: login.user.clone(), ends, held: Duration::ZERO, next: Login::Begun }
     }
 
     /// Notes that a request has waited for its quota or for memory. The client may have sent the next ones in time. The sum
     /// has a limit, or a client above its quota would never need a new token.
-    pub(in crate::kafka) fn note_wait(&mut self, waited: Duration) {
+    pub(crate) fn note_wait(&mut self, waited: Duration) {
         self.held = self.held.saturating_add(waited).min(TOKEN_SESSION_MAX);
     }
 
@@ -73,7 +67,7 @@ impl TokenSession {
     }
 
     /// A fetch begins when its answer is next. Without this limit, a pile of them would read new records for hours.
-    pub(in crate::kafka) fn limit(&self, api: ApiKey, reply: Later<Reply>) -> Later<Reply> {
+    pub(crate) fn limit(&self, api: ApiKey, reply: Later<Reply>) -> Later<Reply> {
         if api != ApiKey::Fetch && api != ApiKey::ShareFetch {
             return reply;
         }
@@ -84,12 +78,12 @@ impl TokenSession {
     }
 
     /// Whether this request is for [`TokenSession::intercept`].
-    pub(in crate::kafka) fn intercepts(&self, frame: &[u8]) -> bool {
+    pub(crate) fn intercepts(&self, frame: &[u8]) -> bool {
         is_of_login(frame) || self.has_expired()
     }
 
     /// Takes a step of a new login, or ends the connection. `broker` is that of the client.
-    pub(in crate::kafka) async fn intercept(&mut self, broker: &Broker, frame: Bytes) -> Intercepted {
+    pub(crate) async fn intercept(&mut self, broker: &Broker, frame: Bytes) -> Intercepted {
         match self.step(broker, frame).await {
             Ok((header, response, denied)) => {
                 let parts =

@@ -2,7 +2,7 @@
 
 use tidelog_tls::scram::ScramHash;
 
-use crate::listeners::Security;
+use tidelog_server::config::Security;
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

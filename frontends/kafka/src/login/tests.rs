@@ -3,7 +3,7 @@ use tidelog_tls::scram::{ScramHash, ScramKeys, user_keys};
 use tidelog_wire::ids::ClusterId;
 
 use super::*;
-use crate::listeners::Security;
+use tidelog_server::config::Security;
 
 const HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 const CLUSTER: ClusterId = ClusterId(7);

@@ -28,7 +28,7 @@ async fn an_echo_returns_the_payload_and_names_a_node_that_does_not_answer() {
 /// machine.
 #[tokio::test]
 async fn a_client_without_a_hello_is_disconnected() {
-    let served = serve_with(NativeLimits { hello: Duration::from_millis(100), ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { hello: Duration::from_millis(100), ..LIMITS }).await;
     let client = Client::connect(&served).await;
     let (code, reason) = client.closed().await;
     assert_eq!(code, u64::from(CLOSE_NOT_GREETED), "{reason}");

@@ -9,7 +9,7 @@ use tidelog_broker::test_node::TIMEOUT;
 /// slot.
 #[tokio::test]
 async fn a_flood_of_requests_is_held_back_and_answered_in_the_end() {
-    let served = serve_with(NativeLimits { requests: 2, ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { requests: 2, ..LIMITS }).await;
     let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     for number in 0..100 {
@@ -38,7 +38,7 @@ pub(super) async fn filled(pipeline: &mut Pipeline) -> (LogId, Bytes) {
 #[tokio::test]
 async fn a_client_that_never_reads_is_given_up() {
     let stall = Duration::from_millis(300);
-    let served = serve_with(NativeLimits { stall, ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { stall, ..LIMITS }).await;
     let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
     let mut pipeline = client.greet().await;
     let (log, batch) = filled(&mut pipeline).await;
@@ -55,7 +55,7 @@ async fn a_client_that_never_reads_is_given_up() {
 #[tokio::test]
 async fn a_client_that_reads_too_slowly_is_given_up() {
     let stall = Duration::from_secs(3);
-    let served = serve_with(NativeLimits { stall, answer_bytes_per_second_min: 1 << 30, ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { stall, answer_bytes_per_second_min: 1 << 30, ..LIMITS }).await;
     let (slow, client) = (Client::connect(&served).await, Client::connect(&served).await);
     let (log, batch) = filled(&mut client.greet().await).await;
     let mut pipeline = slow.greet().await;
@@ -77,7 +77,7 @@ async fn a_client_that_reads_too_slowly_is_given_up() {
 #[tokio::test]
 async fn a_client_that_does_not_read_is_closed_once_its_memory_is_wanted() {
     let (all_answer_bytes, stall) = (256 << 10, Duration::from_secs(30));
-    let served = serve_with(NativeLimits { all_answer_bytes, stall, ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { all_answer_bytes, stall, ..LIMITS }).await;
     let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
     let mut pipeline = client.greet().await;
     let (log, batch) = filled(&mut pipeline).await;
@@ -85,7 +85,10 @@ async fn a_client_that_does_not_read_is_closed_once_its_memory_is_wanted() {
     for number in 0..100 {
         unread.send(number, &fetch(log, 0), &[]).await;
     }
-    assert_eq!(deaf.closed().await, (u64::from(CLOSE_STALLED), crate::budget::Stalled::Unread.to_string()));
+    assert_eq!(
+        deaf.closed().await,
+        (u64::from(CLOSE_STALLED), tidelog_server::session::Stalled::Unread.to_string())
+    );
     assert_eq!(pipeline.ask(fetch(log, 0), &[]).await.payload.len(), batch.len());
 }
 
@@ -93,7 +96,7 @@ async fn a_client_that_does_not_read_is_closed_once_its_memory_is_wanted() {
 /// twenty of them, nothing else could be read on that connection until their time was over.
 #[tokio::test]
 async fn fetches_that_wait_for_more_leave_budget_for_others() {
-    let served = serve_with(NativeLimits { requests: 64, ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { requests: 64, ..LIMITS }).await;
     let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;

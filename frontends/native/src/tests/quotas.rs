@@ -8,7 +8,7 @@ use super::*;
 #[tokio::test]
 async fn a_client_over_its_quota_is_held_back_but_is_not_closed_and_delays_no_stop() {
     // The empty answer takes longer than this.
-    let served = serve_with(NativeLimits { stall: Duration::from_millis(500), ..LIMITS }).await;
+    let served = serve_with(ConnectionLimits { stall: Duration::from_millis(500), ..LIMITS }).await;
     let client = Client::connect(&served).await;
     let (mut writing, mut reading) = (client.greet().await, client.stream().await);
     let log = writing.create("orders").await;

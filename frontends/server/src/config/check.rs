@@ -1,7 +1,6 @@
 //! Rules between keys: rejects settings that contradict each other, or that open a port without
 //! authentication.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tidelog_node::runtime::WhenDiskFull;
@@ -14,19 +13,17 @@ use super::error::ConfigError;
 use crate::listeners::ByListener;
 
 /// The addresses that a node listens on. Port 0 means any free port.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoints {
     /// Native clients, UDP.
     pub(crate) native: SocketAddr,
     /// Other nodes, UDP.
     pub(crate) peers: SocketAddr,
     /// Kafka clients, TCP. Empty if the node does not serve them.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) kafka: ByListener<SocketAddr>,
     /// Admin HTTP, TCP.
     pub(crate) admin: SocketAddr,
     /// Probes and metrics alone, TCP.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) metrics: Option<SocketAddr>,
 }
 
@@ -263,7 +260,8 @@ impl Configuration {
     }
 
     /// The address that browsers use to reach the admin socket `listening`.
-    pub(crate) fn advertised_admin(&self, listening: SocketAddr) -> Address {
+    #[must_use]
+    pub fn advertised_admin(&self, listening: SocketAddr) -> Address {
         // Only this machine can connect, and other names may not lead here.
         if listening.ip().is_loopback() { listening.into() } else { self.advertised(listening) }
     }

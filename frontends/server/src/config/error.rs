@@ -6,9 +6,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+/// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+#[expect(missing_docs, reason = "the names explain the variants")]
+pub enum Origin {
     Default,
+    Program,
     File { path: PathBuf, line: usize },
     Variable(String),
     Flag(String),
@@ -18,6 +21,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => write!(out, "default"),
+            Self::Program => write!(out, "`Builder::set`"),
             Self::File { path, line } => write!(out, "{} line {line}", path.display()),
             Self::Variable(name) => write!(out, "environment variable {name}"),
             Self::Flag(name) => write!(out, "flag --{name}"),
@@ -27,7 +31,8 @@ impl fmt::Display for Origin {
 
 /// Why the configuration was rejected. Nothing was started, opened or written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
+#[expect(missing_docs, reason = "the messages explain the variants")]
+pub enum ConfigError {
     #[error(
         "E2201 {origin}: unknown key `{key}`{}; `tidelogd --print-config-reference` lists all keys",
         suggestion.as_ref().map(|name| format!(", did you mean `{name}`?")).unwrap_or_default()

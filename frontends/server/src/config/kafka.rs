@@ -15,7 +15,8 @@ use super::error::ConfigError;
 use crate::listeners::{ByListener, ListenerName, Security};
 
 impl Configuration {
-    pub(crate) fn kafka_security(&self, listener: &ListenerName) -> Security {
+    #[must_use]
+    pub fn kafka_security(&self, listener: &ListenerName) -> Security {
         self.settings.kafka_security.get(listener).copied().unwrap_or_default()
     }
 

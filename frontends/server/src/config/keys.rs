@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use tidelog_messages::access::Principal;
+use tidelog_messages::access::{AddressRange, Principal};
 use tidelog_node::runtime::WhenDiskFull;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::cluster_name::ClusterName;
@@ -17,9 +17,10 @@ use tidelog_wire::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use super::error::ConfigError;
 use super::rules::{
-    ADDRESS, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, ISSUER_URL, JSON_POINTER,
-    Millis, NODE_MAX, Number, ORIGIN_URL, Optional, PRINCIPALS, Peers, PerListener, REACHED, REACHED_ADDRESS,
-    Ratio, Rule, SHELL_COMMAND, STORE_URL, TEXT, TEXTS, USER, USER_PREFIX, YES_NO, ZONE, ZONES,
+    ADDRESS, ADDRESS_RANGES, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, ISSUER_URL,
+    JSON_POINTER, Millis, NODE_MAX, Number, ORIGIN_URL, Optional, PRINCIPALS, Peers, PerListener, REACHED,
+    REACHED_ADDRESS, Ratio, Rule, SHELL_COMMAND, STORE_URL, TEXT, TEXTS, USER, USER_PREFIX, YES_NO, ZONE,
+    ZONES,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -62,8 +63,9 @@ pub(crate) const CONNECTIONS_MAX: u64 = 100_000;
 /// Prefix of all environment variables.
 pub(super) const VARIABLE_PREFIX: &str = "TIDELOG_";
 
+/// The form of the lines in the log of `tidelogd`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogFormat {
+pub enum LogFormat {
     /// Text for people.
     Text,
     /// One JSON object per line.
@@ -75,8 +77,10 @@ macro_rules! settings {
         #[doc = $doc:literal]
         $field:ident: $type:ty = $name:literal, $default:literal, $rule:expr;
     )+) => {
+        /// The value of each key.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub(crate) struct Settings {
+        #[non_exhaustive]
+        pub struct Settings {
             $( #[doc = $doc] pub $field: $type, )+
         }
 
@@ -195,6 +199,8 @@ settings! {
     oidc_scopes: BTreeSet<String> = "oidc.console.scopes", "", TEXTS;
     #[doc = "Host names that admin HTTP accepts, for example behind a proxy. IP addresses, `localhost` and the names in `admin.tls_cert` need no entry. Requests for other names are rejected, so that no web page can read the answers."]
     admin_hosts: BTreeSet<String> = "admin.hosts", "", HOST_NAMES;
+    #[doc = "Proxies whose header `X-Forwarded-For` names the client of an HTTP request. That address then counts for the limits of logins and for permissions. List only proxies that append to the header, because a listed machine can claim any address."]
+    admin_trusted_proxies: BTreeSet<AddressRange> = "admin.trusted_proxies", "", ADDRESS_RANGES;
     #[doc = "Certificate for admin HTTP (PEM), followed by those of its intermediate authorities. With it, admin HTTP demands TLS. It may be the certificate for Kafka clients."]
     admin_tls_cert: Option<PathBuf> = "admin.tls_cert", "", Optional(FilePath);
     #[doc = "Private key of that certificate (PEM)."]

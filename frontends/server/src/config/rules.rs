@@ -225,7 +225,7 @@ pub(super) const STORE_URL: Parsed<String> = Parsed {
 /// The URL of an HTTP server. It has no credentials, because logs show it.
 pub(super) const HTTP_URL: Parsed<String> = Parsed {
     parse: |text| {
-        let url: hyper::Uri = text.parse().ok()?;
+        let url: http::Uri = text.parse().ok()?;
         let is_http = matches!(url.scheme_str(), Some("http" | "https"));
         (is_http && !url.authority()?.as_str().contains('@')).then(|| text.to_owned())
     },
@@ -303,6 +303,10 @@ pub(super) const PRINCIPALS: List<Principal> = List(Parsed {
     parse: administrator,
     allowed: "`anonymous`, `client:NAME` and `user:NAME`, separated by commas; a `*` at the end of a name stands for any rest; in \
      a file also a list",
+});
+pub(super) const ADDRESS_RANGES: List<tidelog_messages::access::AddressRange> = List(Parsed {
+    parse: |text| text.parse().ok(),
+    allowed: "IP addresses and networks such as 10.0.0.0/8, separated by commas; in a file also a list",
 });
 pub(super) const HOST_NAMES: List<String> = List(Parsed {
     parse: host_name,

@@ -395,7 +395,7 @@ fn each_key_has_its_own_flag_and_variable_and_a_valid_default() {
 
 #[test]
 fn the_configuration_of_the_image_serves_plaintext_only_for_development() {
-    let image = include_str!("../../../packaging/container.toml");
+    let image = include_str!("../../../../packaging/container.toml");
     assert!(message(run(&[], &[], image)).starts_with("E2206"));
 
     let development = [("TIDELOG_DEVELOPMENT", "true")];
@@ -416,7 +416,7 @@ fn the_configuration_of_the_image_serves_plaintext_only_for_development() {
 
 #[test]
 fn the_reference_page_contains_the_generated_table() {
-    let page = include_str!("../../../docs/reference/configuration.md");
+    let page = include_str!("../../../../docs/reference/configuration.md");
     assert!(
         page.contains(&reference()),
         "docs/reference/configuration.md must contain the output of `tidelogd --print-config-reference`"

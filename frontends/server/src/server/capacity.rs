@@ -25,6 +25,8 @@ use crate::listeners::Security;
 
 /// Files for the raft log, checkpoints, admin HTTP and the archive. They get at most a quarter of all.
 const OTHER_FILES: usize = 512;
+/// The connections of HTTP among those files. It gets up to an eighth of the files for clients in addition.
+const OTHER_CONNECTIONS_MIN: usize = 192;
 /// Files that Kafka connections leave for clients that wait for the beginning of their login.
 const QUEUED_LOGIN_FILES: usize = 1024;
 /// With `limits.in_flight_bytes`, all large requests together may have as many bytes as those of this many connections.
@@ -32,11 +34,18 @@ const FULL_CONNECTIONS_MAX: usize = 8;
 
 /// The limits that follow from the machine and the configuration.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Capacity {
-    pub(super) memory: MemoryLimit,
-    /// 0 without a listener for them.
-    pub(super) kafka_connections: usize,
-    pub(super) native_connections: usize,
+#[non_exhaustive]
+pub struct Capacity {
+    /// The resident memory that the node plans with.
+    pub memory: MemoryLimit,
+    /// Most Kafka connections. 0 without a listener for them.
+    pub kafka_connections: usize,
+    /// Most native connections.
+    pub native_connections: usize,
+    /// Most connections of each other front-end, such as HTTP.
+    pub other_connections: usize,
+    /// The files that Kafka clients may use.
+    kafka_files: usize,
     /// Of the large requests of all listeners.
     pub(super) request_bytes: usize,
     /// Of the responses of each protocol.
@@ -57,12 +66,19 @@ pub(super) struct Excess {
 }
 
 impl Capacity {
-    pub(super) fn of(configuration: &Configuration, machine: Machine) -> Self {
+    /// The limits of a node with so many `front_ends`.
+    pub(super) fn of(configuration: &Configuration, machine: Machine, front_ends: usize) -> Self {
         let settings = &configuration.settings;
         let of_machine = machine.memory.map(|available| ((available.bytes / 4 * 3) >> 20) << 20);
         let memory = settings.memory.or(of_machine).map_or(MemoryLimit::FULL, MemoryLimit::new);
         let has_kafka = !settings.kafka_listen.is_empty();
-        let kafka = if has_kafka { kafka_connections(configuration, memory, machine) } else { 0 };
+        // Each node has places for one such front-end.
+        let others = front_ends.saturating_sub(1 + usize::from(has_kafka)).max(1);
+        let other_connections =
+            memory.other_connections().min(OTHER_CONNECTIONS_MIN + sockets(machine) / 8 / others);
+        let kafka_files = sockets(machine)
+            .saturating_sub((others * other_connections).saturating_sub(OTHER_CONNECTIONS_MIN));
+        let kafka = if has_kafka { kafka_connections(configuration, memory, kafka_files) } else { 0 };
         let [kafka, native] =
             [kafka, memory.native_connections()].map(|fit| fit.min(narrow(CONNECTIONS_MAX)));
         let of_key = |bytes| narrow(bytes).saturating_mul(FULL_CONNECTIONS_MAX);
@@ -70,8 +86,10 @@ impl Capacity {
             memory,
             kafka_connections: settings.connections.filter(|_| has_kafka).map_or(kafka, narrow),
             native_connections: settings.connections.map_or(native, narrow),
+            other_connections,
+            kafka_files,
             request_bytes: settings.in_flight_bytes.map_or(memory.request_bytes(), of_key),
-            response_bytes: memory.response_bytes(1 + usize::from(has_kafka)),
+            response_bytes: memory.response_bytes(front_ends),
             fitting_connections: if has_kafka { kafka } else { native },
             is_configured: settings.memory.is_some(),
             machine,
@@ -79,8 +97,9 @@ impl Capacity {
     }
 
     /// Most Kafka clients that wait for the beginning of their login: as many as connections, if files are left for them.
-    pub(super) fn queued_logins(&self) -> usize {
-        let left = sockets(self.machine).saturating_sub(self.kafka_connections);
+    #[must_use]
+    pub fn queued_logins(&self) -> usize {
+        let left = self.kafka_files.saturating_sub(self.kafka_connections);
         self.kafka_connections.min(left.max(QUEUED_LOGIN_FILES))
     }
 
@@ -120,16 +139,15 @@ impl Capacity {
     }
 }
 
-/// The files that segments and the rest of the node leave for Kafka clients.
+/// The files that segments and the rest of the node leave for clients.
 fn sockets(machine: Machine) -> usize {
     let files = machine.open_files.map_or(usize::MAX, narrow);
     files - segment_handles_max(files) - OTHER_FILES.min(files / 4)
 }
 
 /// The Kafka connections for which both the memory and the files suffice.
-fn kafka_connections(configuration: &Configuration, memory: MemoryLimit, machine: Machine) -> usize {
+fn kafka_connections(configuration: &Configuration, memory: MemoryLimit, sockets: usize) -> usize {
     let listeners = configuration.settings.kafka_listen.map(|name, _| configuration.kafka_security(name));
-    let sockets = sockets(machine);
     // Clients that wait for their login have a socket, but no place among the connections.
     let has_logins = listeners.values().any(|security| *security != Security::Plaintext);
     let queued = if has_logins { QUEUED_LOGIN_FILES.min(sockets.div_ceil(2)) } else { 0 };
@@ -156,10 +174,11 @@ impl fmt::Display for Capacity {
         }
         write!(
             out,
-            ", {} Kafka connections, {} native connections, {} MiB for large requests, {} MiB for the responses of each \
-             protocol",
+            ", {} Kafka connections, {} native connections, {} of HTTP, {} MiB for large requests, {} MiB for the responses \
+             of each protocol",
             self.kafka_connections,
             self.native_connections,
+            self.other_connections,
             self.request_bytes >> 20,
             self.response_bytes >> 20
         )

@@ -12,6 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
+use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{Storage, read_whole, replace_file};
 use tidelog_tls::{Authority, Credentials, Holder, PemFile};
 use tidelog_wire::ids::{ClusterId, NodeId};
@@ -40,23 +41,29 @@ pub(super) fn given(settings: &Settings) -> Option<PemPaths> {
     Some(PemPaths { ca, cert, key })
 }
 
+impl PemPaths {
+    /// The files of a node in the folder `dir`.
+    pub(super) fn of_node(dir: &Path, node: NodeId) -> Self {
+        Self::named(dir, &format!("node-{node}"))
+    }
+
+    fn named(dir: &Path, name: &str) -> Self {
+        Self {
+            ca: dir.join("ca.pem"),
+            cert: dir.join(format!("{name}.pem")),
+            key: dir.join(format!("{name}.key")),
+        }
+    }
+}
+
 /// The files of the node, if it creates its own certificates.
 pub(super) fn own_node(data_dir: &Path, node: NodeId) -> PemPaths {
-    own(data_dir, &format!("node-{node}"))
+    PemPaths::of_node(&data_dir.join(OWN), node)
 }
 
 /// The files for clients, if the node creates its own certificates.
 pub(super) fn own_client(data_dir: &Path) -> PemPaths {
-    own(data_dir, "client")
-}
-
-fn own(data_dir: &Path, name: &str) -> PemPaths {
-    let dir = data_dir.join(OWN);
-    PemPaths {
-        ca: dir.join("ca.pem"),
-        cert: dir.join(format!("{name}.pem")),
-        key: dir.join(format!("{name}.key")),
-    }
+    PemPaths::named(&data_dir.join(OWN), "client")
 }
 
 /// Reads and checks the certificate of a node.
@@ -96,26 +103,53 @@ pub(super) fn make_own(
     node: NodeId,
     cluster: ClusterId,
 ) -> Result<(), ServerError> {
-    let authority = Authority::create(cluster)?;
-    let dir = data_dir.join(OWN);
-    // The directory contains private keys, so no other user may read it.
-    match rustix::fs::mkdir(&dir, Mode::RWXU) {
-        Ok(()) | Err(rustix::io::Errno::EXIST) => {}
-        Err(errno) => return Err(file(&dir, "create the directory", errno.into())),
+    issue(storage, &data_dir.join(OWN), cluster, &[node])
+}
+
+/// Creates the folder `dir` with the certificates of a new cluster, whose nodes have the ids below `nodes`. Does nothing if
+/// the folder has them already. Call it in one process only, before the first node starts.
+///
+/// Node `i` needs `ca.pem`, `node-i.pem` and `node-i.key`. An administrator needs `ca.pem`, `client.pem` and `client.key`. Keep
+/// `ca.key` secret: it issues certificates.
+///
+/// # Errors
+/// Some files may exist. The next call replaces them.
+pub fn create_certificates(dir: &Path, nodes: u64) -> Result<(), ServerError> {
+    // This file is written last.
+    let authority = PemPaths::named(dir, "client").ca;
+    match OsStorage.facts(&authority) {
+        Ok(_) => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(source) => return Err(file(&authority, "read", source)),
     }
-    storage.sync_dir(data_dir).map_err(|source| file(data_dir, "sync the directory", source))?;
+    let nodes: Vec<NodeId> = (0..nodes).map(NodeId).collect();
+    issue(&OsStorage, dir, ClusterId(super::random()?), &nodes)
+}
+
+fn issue(storage: &dyn Storage, dir: &Path, cluster: ClusterId, nodes: &[NodeId]) -> Result<(), ServerError> {
+    let authority = Authority::create(cluster)?;
+    // The directory contains private keys, so no other user may read it.
+    match rustix::fs::mkdir(dir, Mode::RWXU) {
+        Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+        Err(errno) => return Err(file(dir, "create the directory", errno.into())),
+    }
+    let above = dir.join("..");
+    storage.sync_dir(&above).map_err(|source| file(&above, "sync the directory", source))?;
     let write = |path: &Path, text: &str| {
         replace_file(storage, path, text.as_bytes()).map_err(|source| file(path, "write", source))
     };
-    let node_pair = authority.issue_node(node)?;
-    let client_pair = authority.issue_client(CLIENT)?;
-    let (node_paths, client_paths) = (own_node(data_dir, node), own_client(data_dir));
     write(&dir.join("ca.key"), &authority.key_pem())?;
-    write(&node_paths.key, &node_pair.key)?;
-    write(&node_paths.cert, &node_pair.cert)?;
-    write(&client_paths.key, &client_pair.key)?;
-    write(&client_paths.cert, &client_pair.cert)?;
-    write(&node_paths.ca, authority.cert_pem())
+    for node in nodes {
+        let pair = authority.issue_node(*node)?;
+        let paths = PemPaths::of_node(dir, *node);
+        write(&paths.key, &pair.key)?;
+        write(&paths.cert, &pair.cert)?;
+    }
+    let pair = authority.issue_client(CLIENT)?;
+    let paths = PemPaths::named(dir, "client");
+    write(&paths.key, &pair.key)?;
+    write(&paths.cert, &pair.cert)?;
+    write(&paths.ca, authority.cert_pem())
 }
 
 pub(super) fn file(path: &Path, action: &'static str, source: io::Error) -> ServerError {

@@ -11,7 +11,11 @@ use tidelog_wire::ids::NodeId;
 
 /// Why the node does not run.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ServerError {
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages explain the variants")]
+pub enum ServerError {
+    #[error(transparent)]
+    Configuration(#[from] crate::config::ConfigError),
     /// An address is in use, or does not belong to this machine.
     #[error("E2208 key `{key}`: cannot open {address}: {source}; free the address, or configure another one")]
     Address { key: &'static str, address: SocketAddr, source: io::Error },
@@ -64,8 +68,25 @@ pub(crate) enum ServerError {
     Format(#[from] tidelog_engine::directory::OpenError),
     #[error(transparent)]
     Node(#[from] tidelog_node::runtime::StartError),
-    #[error(transparent)]
-    FrontEnd(#[from] crate::StartError),
+    #[error(
+        "E2207 the {front_end} front-end cannot serve: {source}; free its address, or configure another one"
+    )]
+    FrontEnd { front_end: &'static str, source: io::Error },
+    #[error(
+        "E2753 the {front_end} front-end has ended: {how}; the node has stopped, and no acknowledged record is lost: \
+         correct the front-end, and start the node again"
+    )]
+    FrontEndEnded { front_end: &'static str, how: String },
+    #[error(
+        "E2754 the node has ended, because it no longer knows what is durable; no acknowledged record is lost: start it \
+         again to recover. The cause: {reason}"
+    )]
+    Failed { reason: String },
+    #[error(
+        "E2755 the stop exceeds stop_seconds ({seconds} s) and is interrupted; no acknowledged record is lost: check the \
+         disk and the other nodes, or raise `stop_seconds`"
+    )]
+    StopCutShort { seconds: u64 },
     #[error(transparent)]
     Archive(#[from] tidelog_archive::ObjectError),
     #[error("E2212 cannot {action}: {source}; check the limits of the process, then start again")]
@@ -74,12 +95,13 @@ pub(crate) enum ServerError {
 
 impl ServerError {
     /// Whether a later start may succeed without any change, for example once the network is up.
-    pub(super) const fn may_pass(&self) -> bool {
+    #[must_use]
+    pub const fn may_pass(&self) -> bool {
         use tidelog_node::runtime::StartError::Thread;
         matches!(
             self,
             Self::Address { .. }
-                | Self::FrontEnd(_)
+                | Self::FrontEnd { .. }
                 | Self::System { .. }
                 | Self::Node(Thread { .. })
                 | Self::KeySource(KeySourceError::Command { .. })

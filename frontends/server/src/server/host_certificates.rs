@@ -1,10 +1,7 @@
-//! Prepares the front-end for Kafka clients: certificate, sockets and settings.
+//! The certificates for Kafka clients and for HTTP: their files, and whether clients will accept them.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use tidelog_broker::Broker;
 use tidelog_engine::storage::Storage;
 use tidelog_tls::{HostCredentials, PemFile};
 use tidelog_wire::address::Host;
@@ -12,12 +9,8 @@ use tidelog_wire::ids::TimestampMs;
 
 use super::credentials::read_text;
 use super::error::ServerError;
-use crate::StartError;
-use crate::budget::RequestBudget;
-use crate::config::{Configuration, Endpoints, Settings};
-use crate::kafka::{KafkaFrontEnd, KafkaSettings, KafkaSocket};
-use crate::listeners::ByListener;
-use crate::native::NativeLimits;
+use super::ports::Addresses;
+use crate::config::{Configuration, Settings};
 
 /// The files of the certificate for Kafka clients, or for admin HTTP.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +80,7 @@ impl Unfit {
 
 /// The hosts that clients of listeners with TLS get as addresses of this node. The certificate must name
 /// them.
-pub(super) fn hosts(configuration: &Configuration, endpoints: &Endpoints) -> Vec<Host> {
+pub(super) fn hosts(configuration: &Configuration, endpoints: &Addresses) -> Vec<Host> {
     let advertised = configuration.advertised_kafka(&endpoints.kafka);
     let encrypted = advertised.iter().filter(|(name, _)| configuration.kafka_security(name).has_tls());
     encrypted.map(|(_, address)| address.host()).collect()
@@ -105,34 +98,4 @@ pub(super) fn unfit(
     let unnamed = hosts.iter().filter(|host| !credentials.is_valid_for(host));
     let unnamed = unnamed.map(|host| Unfit::Host { path: path.to_owned(), host: host.clone() });
     expired.into_iter().chain(unnamed).collect()
-}
-
-/// Starts the front-end for these sockets. `None` if there are none.
-pub(super) fn start(
-    broker: &Arc<Broker>,
-    configuration: &Configuration,
-    sockets: ByListener<TcpListener>,
-    credentials: Option<&HostCredentials>,
-    limits: NativeLimits,
-    queued_logins: usize,
-    requests: Arc<RequestBudget>,
-) -> Result<Option<KafkaFrontEnd>, StartError> {
-    let sockets = sockets.0.into_iter().map(|(name, socket)| KafkaSocket {
-        security: configuration.kafka_security(&name),
-        tls: credentials.cloned(),
-        name,
-        socket,
-    });
-    let sockets: Vec<_> = sockets.collect();
-    let settings = KafkaSettings {
-        auto_create: configuration.settings.kafka_auto_create,
-        default_partitions: u32::try_from(configuration.settings.kafka_default_partitions)
-            .unwrap_or(u32::MAX),
-        replicas_min: u32::try_from(configuration.settings.kafka_replicas_min).unwrap_or(u32::MAX),
-        queued_logins,
-        limits,
-    };
-    (!sockets.is_empty())
-        .then(|| KafkaFrontEnd::start(Arc::clone(broker), sockets, settings, requests))
-        .transpose()
 }

@@ -1,6 +1,5 @@
 //! The limits of requests and connections, from the configuration and the capacity of the node.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{CoreLimits, Ticks};
@@ -10,10 +9,9 @@ use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_wire::lengths::narrow;
 
 use super::capacity::Capacity;
-use crate::budget::RequestBudget;
 use crate::config::Settings;
-use crate::native::NativeLimits;
-use tidelog_broker::{Broker, GroupSettings, Limits, MemoryLimit};
+use crate::session::ConnectionLimits;
+use tidelog_broker::{GroupSettings, Limits, MemoryLimit};
 
 /// The default of `limits.in_flight_bytes`. It is also the size of the largest request, so it is the same on each machine.
 const IN_FLIGHT_BYTES_DEFAULT: usize = 32 << 20;
@@ -42,9 +40,13 @@ pub(super) fn of_requests(settings: &Settings, memory: MemoryLimit) -> Limits {
     }
 }
 
-/// The limits of native clients, and those of Kafka clients.
-pub(super) fn of_connections(settings: &Settings, capacity: &Capacity) -> [NativeLimits; 2] {
-    [capacity.native_connections, capacity.kafka_connections].map(|connections| NativeLimits {
+/// The limits of a front-end with so many `connections`.
+pub(super) fn of_connections(
+    settings: &Settings,
+    capacity: &Capacity,
+    connections: usize,
+) -> ConnectionLimits {
+    ConnectionLimits {
         connections,
         requests: narrow(settings.in_flight),
         bytes: settings.in_flight_bytes.map_or(IN_FLIGHT_BYTES_DEFAULT, narrow),
@@ -52,17 +54,7 @@ pub(super) fn of_connections(settings: &Settings, capacity: &Capacity) -> [Nativ
         stall: ANSWER_STALL,
         hello: HELLO_MAX,
         answer_bytes_per_second_min: ANSWER_BYTES_PER_SECOND_MIN,
-    })
-}
-
-/// The memory for the requests of all listeners.
-pub(super) fn request_budget(broker: &Broker, capacity: &Capacity) -> Arc<RequestBudget> {
-    let budget = RequestBudget::new(broker, capacity.request_bytes);
-    let task = "Its large requests wait. Set a quota with `tidelog quota set`, or raise `limits.memory` up to 2GiB, or \
-                `limits.in_flight_bytes`, and restart the node.";
-    let watched = Arc::clone(&budget);
-    broker.report_limit("bytes of requests", move || watched.at_limit(), task);
-    budget
+    }
 }
 
 /// The newest apply version that the node supports.

@@ -14,7 +14,7 @@ mod tests;
 
 use std::path::{Component, Path, PathBuf};
 
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// The limits of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,14 +40,9 @@ enum CgroupVersion {
 }
 
 impl Machine {
-    /// Raises the limit of open files to the hard limit, because many shells set 1024. Then reads the limits.
+    /// Reads the limits.
     #[expect(clippy::disallowed_methods, reason = "these files describe the real process")]
-    pub(super) fn claim() -> Self {
-        let mut limit = getrlimit(Resource::Nofile);
-        let before = std::mem::replace(&mut limit.current, limit.maximum);
-        if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::warn!(?before, %error, "the limit of open files could not be raised");
-        }
+    pub(super) fn read() -> Self {
         // The name of an unrelated mount point may be no UTF-8.
         let read =
             |path: &Path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();

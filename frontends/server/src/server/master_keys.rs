@@ -13,10 +13,9 @@ use std::time::Duration;
 
 use tidelog_broker::Broker;
 use tidelog_engine::encryption::{KeySource, MasterKeys};
-use tokio::signal::unix::Signal;
+use tokio::sync::watch;
 
 use super::error::ServerError;
-use super::signals;
 use crate::config::Settings;
 
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -24,7 +23,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// The source of a node's master keys.
 pub(super) struct Loader {
     source: Option<KeySource>,
-    hangups: Signal,
 }
 
 impl Loader {
@@ -43,7 +41,7 @@ impl Loader {
         let command =
             settings.encryption_key_command.clone().map(|command| KeySource::Command { command, timeout });
         let source = settings.encryption_key_file.clone().map(KeySource::File).or(command);
-        Ok(Self { source, hangups: signals::hangups()? })
+        Ok(Self { source })
     }
 
     /// The keys. There is none without a source.
@@ -56,13 +54,16 @@ impl Loader {
         })??)
     }
 
-    /// Loads the keys again and again, until the node stops. Handles also a SIGHUP that arrived before this call.
-    pub(super) async fn run(mut self, broker: Arc<Broker>) {
+    /// Loads the keys again and again, until the node stops. Handles also a reload that was asked for before this call.
+    pub(super) async fn run(self, broker: Arc<Broker>, mut reloads: watch::Receiver<()>) {
         let reloading = async {
             let (is_file, mut is_loaded) = (matches!(self.source, Some(KeySource::File(_))), true);
             while self.source.is_some() {
-                let is_signal = tokio::time::timeout(LOOK_EVERY, self.hangups.recv()).await.is_ok();
-                if is_signal || is_file || !is_loaded {
+                let is_asked = tokio::select! {
+                    Ok(()) = reloads.changed() => true,
+                    () = tokio::time::sleep(LOOK_EVERY) => false,
+                };
+                if is_asked || is_file || !is_loaded {
                     is_loaded =
                         broker.reload_master_keys(self.load().await.map_err(|error| error.to_string()));
                 }

@@ -11,15 +11,16 @@ use tidelog_wire::ids::NodeId;
 
 use super::credentials::file;
 use super::error::ServerError;
-use crate::config::{Configuration, Endpoints};
+use super::ports::Addresses;
+use crate::config::Configuration;
 
 /// The contents of `addresses.json`.
 #[derive(Serialize)]
-struct Addresses<'a> {
+struct AddressesFile<'a> {
     node: NodeId,
     pid: u32,
     #[serde(flatten)]
-    endpoints: &'a Endpoints,
+    endpoints: &'a Addresses,
     /// Whether `admin` demands TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     admin_tls: bool,
@@ -30,12 +31,13 @@ struct Addresses<'a> {
 pub(super) fn write_addresses(
     storage: &dyn Storage,
     configuration: &Configuration,
-    endpoints: &Endpoints,
+    endpoints: &Addresses,
 ) -> Result<PathBuf, ServerError> {
     let settings = &configuration.settings;
     let path = settings.addresses_file.clone().unwrap_or_else(|| settings.data_dir.join("addresses.json"));
     let admin_tls = settings.admin_tls_cert.is_some();
-    let addresses = Addresses { node: NodeId(settings.node), pid: std::process::id(), endpoints, admin_tls };
+    let addresses =
+        AddressesFile { node: NodeId(settings.node), pid: std::process::id(), endpoints, admin_tls };
     let text = serde_json::to_string_pretty(&addresses)
         .map_err(|error| file(&path, "write", std::io::Error::other(error)))?;
     write(storage, &path, &format!("{text}\n"))?;

@@ -24,11 +24,11 @@ use tidelog_engine::storage::Storage;
 use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::address::Host;
 use tidelog_wire::ids::{NodeId, TimestampMs};
-use tokio::signal::unix::Signal;
+use tokio::sync::watch;
 
 use super::credentials::{self, PemPaths};
 use super::error::ServerError;
-use super::kafka::{self, HostFiles, Unfit};
+use super::host_certificates::{self, HostFiles, Unfit};
 use tidelog_broker::Broker;
 
 /// Interval between two checks of the files.
@@ -76,9 +76,12 @@ impl Renewed {
     fn unfit(&self, now: TimestampMs) -> Vec<Unfit> {
         match self {
             Self::Node { .. } => Vec::new(),
-            Self::Host { files, credentials, hosts } => kafka::unfit(&files.cert, credentials, hosts, now),
+            Self::Host { files, credentials, hosts } => {
+                host_certificates::unfit(&files.cert, credentials, hosts, now)
+            }
             Self::Admin { files, credentials, host } => {
-                let found = kafka::unfit(&files.cert, credentials, std::slice::from_ref(host), now);
+                let found =
+                    host_certificates::unfit(&files.cert, credentials, std::slice::from_ref(host), now);
                 found.into_iter().map(Unfit::for_admin).collect()
             }
         }
@@ -97,19 +100,19 @@ impl Renewed {
 enum Trigger {
     /// The interval is over.
     Timer,
-    /// SIGHUP.
-    Signal,
+    /// The program has asked for it, as `tidelogd` does after SIGHUP.
+    Reload,
 }
 
 impl Renewal {
-    /// Checks the files until the node stops. Handles also a SIGHUP that arrived before this call.
-    pub(super) async fn run(self, mut hangups: Signal) {
+    /// Checks the files until the node stops. Handles also a reload that was asked for before this call.
+    pub(super) async fn run(self, mut reloads: watch::Receiver<()>) {
         let mut complaints: Vec<Option<Complaint>> = vec![None; self.renewed.len()];
         let mut warned = Vec::new();
         while !self.broker.is_stopping() {
             warned = self.warn(&warned, SystemClock::default().wall());
             let trigger = tokio::select! {
-                _ = hangups.recv() => Trigger::Signal,
+                Ok(()) = reloads.changed() => Trigger::Reload,
                 () = tokio::time::sleep(LOOK_EVERY) => Trigger::Timer,
             };
             for (renewed, complaint) in self.renewed.iter().zip(&mut complaints) {
@@ -138,7 +141,7 @@ impl Renewal {
                 None
             }
             Ok(false) => {
-                if trigger == Trigger::Signal {
+                if trigger == Trigger::Reload {
                     tracing::info!(%path, "the file contains the certificate that is in use");
                 }
                 None
@@ -146,7 +149,7 @@ impl Renewal {
             Err(error) => {
                 let text = error.to_string();
                 let times = before.filter(|before| before.text == text).map_or(1, |before| before.times + 1);
-                if trigger == Trigger::Signal || times == 2 {
+                if trigger == Trigger::Reload || times == 2 {
                     self.broker.counts().certificate_refusals.inc();
                     tracing::error!("{text}; the old certificate stays in use");
                 }
@@ -225,7 +228,7 @@ mod tests {
     async fn a_new_certificate_is_taken_and_a_broken_one_leaves_the_old_in_use() {
         let (scene, authority) = scene();
         let (folder, counts) = (scene.folder.path(), scene.renewal.broker.counts());
-        assert_eq!(scene.check(Trigger::Signal, None), None);
+        assert_eq!(scene.check(Trigger::Reload, None), None);
         assert_eq!(counts.certificate_renewals.get(), 0);
 
         let end = TimestampMs(SystemClock::default().wall().get() / 1000 * 1000 + 3_600_000);
@@ -245,7 +248,7 @@ mod tests {
         assert!(text.starts_with("E2211"), "{text}");
         let thrice = scene.check(Trigger::Timer, twice);
         assert_eq!(counts.certificate_refusals.get(), 1, "reported once, not every 30 s");
-        scene.check(Trigger::Signal, thrice);
+        scene.check(Trigger::Reload, thrice);
         assert_eq!(counts.certificate_refusals.get(), 2, "every signal gets an answer");
         assert_eq!(scene.expires(), Some(end), "the old certificate stays in use");
     }

@@ -19,14 +19,16 @@ const CLIENT_ID: &str = "tidelog-mirror";
 
 /// The folder of the sources. It need not exist.
 #[derive(Debug)]
-pub(crate) struct SourceFiles {
+pub struct SourceFiles {
     folder: PathBuf,
     /// Each connection begins with another bootstrap server, because one may be cut off from its cluster.
     connections: AtomicUsize,
 }
 
 impl SourceFiles {
-    pub(crate) fn new(folder: PathBuf) -> Self {
+    /// The files in `folder`.
+    #[must_use]
+    pub fn new(folder: PathBuf) -> Self {
         Self { folder: std::path::absolute(&folder).unwrap_or(folder), connections: AtomicUsize::new(0) }
     }
 

@@ -28,7 +28,8 @@ use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::limits::MIB;
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use requests::{ConnectionRequests, RequestBudget, RequestShare};
+pub(super) use requests::RequestBudget;
+pub use requests::{ConnectionRequests, RequestShare};
 
 /// The memory of each connection outside of the budget: one batch of the default size of Kafka's Java producer.
 const OWN_BYTES: usize = 16 << 10;
@@ -46,7 +47,8 @@ type QueuePosition = (u64, u64);
 
 /// Why a connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Stalled {
+#[expect(missing_docs, reason = "the messages explain the variants")]
+pub enum Stalled {
     #[error("a request holds memory of the node, and its rest arrives too slowly")]
     Incomplete,
     #[error("a request has held memory of the node for too long, while other requests wait for it")]
@@ -61,7 +63,7 @@ pub(crate) enum Stalled {
 
 /// The budget of all connections of a front-end.
 #[derive(Debug)]
-pub(crate) struct TotalBudget {
+pub(super) struct TotalBudget {
     bytes: Arc<Budget>,
     queue: Mutex<Queue>,
     /// Reports that memory is wanted from a further principal.
@@ -94,7 +96,7 @@ fn cost(bytes: usize) -> u64 {
 
 impl TotalBudget {
     /// `what` names the bytes for the health verdict.
-    pub(crate) fn new(broker: &Broker, what: &'static str, bytes: usize) -> Arc<Self> {
+    pub(super) fn new(broker: &Broker, what: &str, bytes: usize) -> Arc<Self> {
         let task = "Find the consumers of this principal that read their responses slowly, or raise `limits.memory`. Its \
                     other consumers get smaller responses meanwhile, or wait.";
         let bytes = broker.budget(what, wide(bytes), task);
@@ -144,7 +146,7 @@ impl TotalBudget {
 
 /// The budget of one connection.
 #[derive(Debug)]
-pub(crate) struct ConnectionBudget {
+pub(super) struct ConnectionBudget {
     total: Arc<TotalBudget>,
     owner: Option<Principal>,
     held: Mutex<Held>,
@@ -195,7 +197,7 @@ impl Held {
 
 impl ConnectionBudget {
     /// `client` is `None` for an administrator.
-    pub(crate) fn new(bytes_max: usize, total: &Arc<TotalBudget>, client: Option<&Principal>) -> Arc<Self> {
+    pub(super) fn new(bytes_max: usize, total: &Arc<TotalBudget>, client: Option<&Principal>) -> Arc<Self> {
         let share = total.bytes.share(client);
         let held =
             Held { bytes: 0, bytes_max, share, sending: BTreeMap::new(), last_number: 0, delivered: 0 };
@@ -249,7 +251,7 @@ impl ConnectionBudget {
     ///
     /// A response must leave the process within `longest`. If its memory is wanted, the client must also receive
     /// [`STEP_BYTES`] in each tenth of the time `stall`.
-    pub(crate) async fn stalled(&self, stall: Duration, longest: Duration) -> Stalled {
+    pub(super) async fn stalled(&self, stall: Duration, longest: Duration) -> Stalled {
         let tick = stall / STALL_TICKS;
         loop {
             let is_idle = self.held().sending.is_empty();
@@ -287,7 +289,7 @@ impl ConnectionBudget {
 
 /// The budget of one response, released when dropped.
 #[derive(Debug)]
-pub(crate) struct ResponseBudget {
+pub struct ResponseBudget {
     connection: Arc<ConnectionBudget>,
     bytes: usize,
     /// Its key in [`Held::sending`].
@@ -295,13 +297,23 @@ pub(crate) struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    pub(crate) const fn new(connection: Arc<ConnectionBudget>) -> Self {
+    pub(super) const fn new(connection: Arc<ConnectionBudget>) -> Self {
         Self { connection, bytes: 0, number: None }
+    }
+
+    /// Holds exactly `bytes` from now on, unless that means a wait. Then it returns `false`, and keeps what it has.
+    pub(super) fn resize_at_once(&mut self, bytes: usize) -> bool {
+        if bytes > self.bytes && !self.connection.add_at_once(bytes - self.bytes) {
+            return false;
+        }
+        self.bytes = self.bytes.max(bytes);
+        tidelog_broker::ResponseBudget::shrink(self, bytes);
+        true
     }
 
     /// Finishes the response, whose bytes are `chunks`. They keep this budget, and their drop counts as progress. So the
     /// transport must drop them in order, once it no longer needs them. A caller that copies them keeps the result instead.
-    pub(crate) fn attach_to(mut self, chunks: &mut Vec<Bytes>) -> Option<Arc<Self>> {
+    pub fn attach_to(mut self, chunks: &mut Vec<Bytes>) -> Option<Arc<Self>> {
         if self.bytes == 0 {
             return None;
         }

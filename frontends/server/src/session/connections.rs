@@ -10,22 +10,22 @@ use tidelog_wire::lengths::wide;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 #[derive(Debug)]
-pub(crate) struct Connections {
+pub(super) struct Connections {
     places: Arc<Semaphore>,
     shares: Arc<Budget>,
 }
 
 /// A principal has its share of the connections.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "its principal has its share of {0} connections: close idle ones, or raise `limits.memory` and the limit of open \
      files, or `limits.connections` if that is set"
 )]
-pub(crate) struct ShareInUse(u64);
+pub struct ShareInUse(u64);
 
 impl Connections {
     /// Creates `max` places. The health verdict calls them `what`, and warns before all are taken.
-    pub(crate) fn new(broker: &Broker, what: &'static str, max: usize) -> Self {
+    pub(super) fn new(broker: &Broker, what: &str, max: usize) -> Self {
         let task = "Close idle clients. Or raise `limits.memory` and the limit of open files, or `limits.connections` if \
                     that is set, and restart the node.";
         let places = Arc::new(Semaphore::new(max));
@@ -38,17 +38,17 @@ impl Connections {
     }
 
     /// The number of free places.
-    pub(crate) fn free(&self) -> usize {
+    pub(super) fn free(&self) -> usize {
         self.places.available_permits()
     }
 
     /// Takes a place. `None` if all are taken.
-    pub(crate) fn accept(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn accept(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
     /// Counts a connection for the client of `broker`, until the result is dropped.
-    pub(crate) fn count_for(&self, broker: &Broker) -> Result<Share, ShareInUse> {
+    pub(super) fn count_for(&self, broker: &Broker) -> Result<Share, ShareInUse> {
         let mut share = self.shares.share(broker.limited_client());
         share.resize(1).map(|()| share).map_err(|refused| ShareInUse(refused.max))
     }

@@ -18,42 +18,60 @@ const SHARE: usize = 8;
 /// The owner of one IPv6 address usually has a whole network. So many bits name the network.
 const NETWORK_BITS: u32 = 64;
 
+/// A network, and the hash of a user's name if the limiter tells users apart.
+type Owner = (IpAddr, u64);
+
+/// Places of which one address gets only a part.
 #[derive(Debug)]
-pub(crate) struct LoginLimiter {
+pub struct LoginLimiter {
     places: usize,
-    /// The places of one address.
+    /// The places of one owner.
     own_max: usize,
-    taken: Mutex<BTreeMap<IpAddr, usize>>,
+    taken: Mutex<Taken>,
     freed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Taken {
+    all: usize,
+    by_owner: BTreeMap<Owner, usize>,
 }
 
 /// A place. It is free again when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct LoginPermit {
+pub struct LoginPermit {
     limiter: Arc<LoginLimiter>,
-    network: IpAddr,
+    owner: Owner,
 }
 
 impl LoginLimiter {
-    pub(crate) fn new(places: usize) -> Arc<Self> {
+    /// One address gets an eighth of the `places`.
+    #[must_use]
+    pub fn new(places: usize) -> Arc<Self> {
         Self::with(places, places.div_ceil(SHARE))
     }
 
     /// Places for clients that wait for a place of another limiter. One address gets half of them.
-    pub(crate) fn queue(places: usize) -> Arc<Self> {
+    #[must_use]
+    pub fn queue(places: usize) -> Arc<Self> {
         Self::with(places, places.div_ceil(2))
     }
 
-    fn with(places: usize, own_max: usize) -> Arc<Self> {
+    pub(super) fn with(places: usize, own_max: usize) -> Arc<Self> {
         Arc::new(Self { places, own_max, taken: Mutex::default(), freed: Notify::new() })
     }
 
     /// Waits for a place for a client.
-    pub(crate) async fn wait(self: &Arc<Self>, from: IpAddr) -> LoginPermit {
+    pub async fn wait(self: &Arc<Self>, from: IpAddr) -> LoginPermit {
+        self.wait_as(from, 0).await
+    }
+
+    /// The same, where each `user` of an address has its own places.
+    pub(super) async fn wait_as(self: &Arc<Self>, from: IpAddr, user: u64) -> LoginPermit {
         loop {
             // Created first, so that it misses no free place.
             let freed = self.freed.notified();
-            match self.enter(from) {
+            match self.take((network_of(from), user)) {
                 Some(place) => return place,
                 None => freed.await,
             }
@@ -61,25 +79,30 @@ impl LoginLimiter {
     }
 
     /// Takes a place for a client. `None` if there is none for it.
-    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<LoginPermit> {
-        let network = network_of(from);
+    pub fn enter(self: &Arc<Self>, from: IpAddr) -> Option<LoginPermit> {
+        self.take((network_of(from), 0))
+    }
+
+    fn take(self: &Arc<Self>, owner: Owner) -> Option<LoginPermit> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = taken.get(&network).copied().unwrap_or(0);
-        if own >= self.own_max || taken.values().sum::<usize>() >= self.places {
+        let own = taken.by_owner.get(&owner).copied().unwrap_or(0);
+        if own >= self.own_max || taken.all >= self.places {
             return None;
         }
-        taken.insert(network, own + 1);
-        Some(LoginPermit { limiter: Arc::clone(self), network })
+        taken.all += 1;
+        taken.by_owner.insert(owner, own + 1);
+        Some(LoginPermit { limiter: Arc::clone(self), owner })
     }
 }
 
 impl Drop for LoginPermit {
     fn drop(&mut self) {
         let mut taken = self.limiter.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        match taken.remove(&self.network) {
+        taken.all -= 1;
+        match taken.by_owner.remove(&self.owner) {
             None | Some(0 | 1) => {}
             Some(more) => {
-                taken.insert(self.network, more - 1);
+                taken.by_owner.insert(self.owner, more - 1);
             }
         }
         drop(taken);
@@ -115,6 +138,6 @@ mod tests {
         places.extend((3..=8).map(|last| flood(&format!("10.0.0.{last}"))));
         assert!(flood("10.0.0.9").is_empty(), "all places are taken");
         drop(places);
-        assert!(limiter.taken.lock().unwrap().is_empty());
+        assert!(limiter.taken.lock().unwrap().by_owner.is_empty());
     }
 }

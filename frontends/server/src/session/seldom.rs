@@ -22,7 +22,7 @@ impl Wake for Flag {
 }
 
 /// The output of `event`, which is polled only after its own wake-up.
-pub(super) fn seldom<F: Future>(event: F) -> impl Future<Output = F::Output> {
+pub fn seldom<F: Future>(event: F) -> impl Future<Output = F::Output> {
     let flag = Arc::new(Flag { is_set: AtomicBool::new(true), task: AtomicWaker::new() });
     let mut event = Box::pin(event);
     poll_fn(move |context| {

@@ -9,6 +9,7 @@
 //! So others wait for about two requests of each principal, and no thread is idle while a request waits. Work that has begun
 //! has a line of its own, because it may hold what others need. Administrators have no share.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -24,13 +25,34 @@ const TIME_SLICE: Duration = Duration::from_millis(1);
 /// The health verdict names a principal with so many requests in line for so long. More may wait.
 const WAITING_REPORTED: (u64, Duration) = (24, Duration::from_secs(2));
 
+thread_local! {
+    /// Whether this thread polls work that has its turn. A part of that work must not enter a line: it could wait for itself.
+    static IS_IN_TURN: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Sets [`IS_IN_TURN`] until it is dropped, also by a panic.
+struct Turn;
+
+impl Turn {
+    fn begin() -> Self {
+        IS_IN_TURN.set(true);
+        Self
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        IS_IN_TURN.set(false);
+    }
+}
+
 /// The shares of the principals of one front-end.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ThreadShares(Arc<Mutex<BTreeMap<Principal, Weak<Account>>>>);
+pub(super) struct ThreadShares(Arc<Mutex<BTreeMap<Principal, Weak<Account>>>>);
 
 /// The share of one principal, for one of its connections.
 #[derive(Debug)]
-pub(crate) struct ThreadShare(Option<Arc<Account>>);
+pub struct ThreadShare(Option<Arc<Account>>);
 
 #[derive(Debug, Default)]
 struct Account {
@@ -55,7 +77,7 @@ struct QueuedRequest<'a>(&'a Account);
 
 impl ThreadShares {
     /// The health verdict calls the waiting requests `what`.
-    pub(crate) fn new(broker: &Broker, what: &'static str) -> Self {
+    pub(super) fn new(broker: &Broker, what: &str) -> Self {
         let task = "This principal sends more requests than the node's processors can serve. Find its clients, and let them \
                     send fewer or smaller ones, or add processors.";
         let shares = Self::default();
@@ -65,7 +87,7 @@ impl ThreadShares {
     }
 
     /// The share of `client`, which is `None` for an administrator.
-    pub(crate) fn of(&self, client: Option<&Principal>) -> ThreadShare {
+    pub(super) fn of(&self, client: Option<&Principal>) -> ThreadShare {
         let mut accounts = self.accounts();
         ThreadShare(client.map(|owner| {
             accounts.get(owner).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -97,7 +119,7 @@ impl ThreadShares {
 
 impl ThreadShare {
     /// Runs `work` in the turns of the principal. Keep polling the result: other requests may be in line behind it.
-    pub(crate) async fn run<F: Future>(&self, work: Pin<&mut F>) -> F::Output {
+    pub async fn run<F: Future>(&self, work: Pin<&mut F>) -> F::Output {
         match &self.0 {
             Some(account) => account.run(work).await,
             None => work.await,
@@ -105,7 +127,8 @@ impl ThreadShare {
     }
 
     /// As [`ThreadShare::run`], for work that begins when the result is polled.
-    pub(crate) fn run_later<T: Send + 'static>(&self, work: Later<T>) -> Later<T> {
+    #[must_use]
+    pub fn run_later<T: Send + 'static>(&self, work: Later<T>) -> Later<T> {
         let Some(account) = self.0.clone() else { return work };
         Box::pin(async move { account.run(pin!(work)).await })
     }
@@ -113,13 +136,20 @@ impl ThreadShare {
 
 impl Account {
     async fn run<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
+        if IS_IN_TURN.get() {
+            return work.await;
+        }
         let mut line = &self.new;
         loop {
             if self.has_used_slice() {
                 self.wait_in(line).await;
             }
             let began = Instant::now();
-            let polled = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
+            let polled = poll_fn(|context| {
+                let _turn = Turn::begin();
+                Poll::Ready(work.as_mut().poll(context))
+            })
+            .await;
             self.count(began.elapsed());
             match polled {
                 Poll::Ready(output) => return output,

@@ -98,7 +98,7 @@ impl Monitoring<'_> {
         let own = self.context.budgets().limits.lock();
         let of_node = |Limit { what, read, task }: &Limit| {
             let InUse { owner, used, max } = read()?;
-            let mut limit = in_use((*what).to_owned(), used, max, task);
+            let mut limit = in_use(what.clone(), used, max, task);
             if let Some(owner) = owner {
                 limit = share_of(&owner, limit);
             }

@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 use tidelog_messages::access::{Acl, Effect, Operation};
 
-use crate::admin::console::contents;
-use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::Column::{Actions, Text};
-use crate::admin::console::widgets::{self, Button, Field, Pager, ROWS, Tone, heading, hidden, section};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::console::contents;
+use crate::console::visit::{Outcome, Page, Visit, link};
+use crate::console::widgets::Column::{Actions, Text};
+use crate::console::widgets::{self, Button, Field, Pager, ROWS, Tone, heading, hidden, section};
+use crate::operations;
+use crate::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (users, rules) =

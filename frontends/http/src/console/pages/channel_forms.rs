@@ -14,11 +14,11 @@ use tidelog_wire::lengths::wide;
 
 use super::channels::{above, description, setting_value};
 use super::clients;
-use crate::admin::console::text;
-use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::{self, Button, Column, Field, Tone, hidden, known};
-use crate::admin::operations::{self, ChannelChange, ChannelDetail, ChannelDraft};
-use crate::admin::problem::Problem;
+use crate::console::text;
+use crate::console::visit::{Outcome, Page, Visit, link};
+use crate::console::widgets::{self, Button, Column, Field, Tone, hidden, known};
+use crate::operations::{self, ChannelChange, ChannelDetail, ChannelDraft};
+use crate::problem::Problem;
 
 /// A change of a setting with one of these words in its name can delete records.
 const DELETING: [&str; 4] = ["retention", "cleanup", "delete", "compaction"];

@@ -11,12 +11,12 @@ use tidelog_messages::protocol::{
 use tidelog_wire::lengths::wide;
 
 use super::{clients, mirrors};
-use crate::admin::console::text;
-use crate::admin::console::visit::{Page, Visit, link};
-use crate::admin::console::widgets::Column::{Number, Sorted, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table, unknown};
-use crate::admin::operations::{self, Chains, ChannelDetail, ComparedPartition, Comparison, ListedChannel};
-use crate::admin::problem::Problem;
+use crate::console::text;
+use crate::console::visit::{Page, Visit, link};
+use crate::console::widgets::Column::{Number, Sorted, Text};
+use crate::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table, unknown};
+use crate::operations::{self, Chains, ChannelDetail, ComparedPartition, Comparison, ListedChannel};
+use crate::problem::Problem;
 
 /// Partitions on one page. Each costs two requests for each replica.
 const PARTITION_ROWS: usize = 20;

@@ -4,12 +4,12 @@ use maud::{Markup, html};
 use tidelog_messages::protocol::{ChannelReaders, ClientConnection, ConnectionFilter, Reader, ReaderKind};
 use tidelog_wire::lengths::wide;
 
-use crate::admin::console::visit::{Page, Visit, link, within};
-use crate::admin::console::widgets::Column::{Number, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section};
-use crate::admin::console::{contents, text};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::console::visit::{Page, Visit, link, within};
+use crate::console::widgets::Column::{Number, Text};
+use crate::console::widgets::{self, Pager, ROWS, Tone, known, prose, section};
+use crate::console::{contents, text};
+use crate::operations;
+use crate::problem::Problem;
 
 /// Rows of each table of readers.
 const READER_ROWS: usize = 10;

@@ -7,11 +7,11 @@ use tidelog_messages::protocol::{
 };
 use tidelog_wire::ids::NodeId;
 
-use crate::admin::console::text;
-use crate::admin::console::visit::{Outcome, Page, Visit, link, within};
-use crate::admin::console::widgets::{self, Button, Column, Field, Pager, ROWS, Tone, known, prose, section};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::console::text;
+use crate::console::visit::{Outcome, Page, Visit, link, within};
+use crate::console::widgets::{self, Button, Column, Field, Pager, ROWS, Tone, known, prose, section};
+use crate::operations;
+use crate::problem::Problem;
 
 /// Events in the overview.
 const RECENT_EVENTS: u32 = 5;

@@ -4,12 +4,12 @@ use maud::{Markup, html};
 use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo};
 use tidelog_wire::ids::{Generation, Offset, Partition};
 
-use crate::admin::console::visit::{Outcome, Page, Visit, link, within};
-use crate::admin::console::widgets::Column::{Actions, Number, Text};
-use crate::admin::console::widgets::{self, Button, Tone, hidden, section, table};
-use crate::admin::console::{contents, text};
-use crate::admin::operations::{self, DeadLetterPage, NamedQueue, QueuedRecord};
-use crate::admin::problem::Problem;
+use crate::console::visit::{Outcome, Page, Visit, link, within};
+use crate::console::widgets::Column::{Actions, Number, Text};
+use crate::console::widgets::{self, Button, Tone, hidden, section, table};
+use crate::console::{contents, text};
+use crate::operations::{self, DeadLetterPage, NamedQueue, QueuedRecord};
+use crate::problem::Problem;
 
 /// Dead letters on one page. Each refresh reads their letters.
 const SHOWN_MAX: u32 = 20;

@@ -8,12 +8,12 @@ use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
 
 use super::positions::{Cursor, POSITIONS, position};
-use crate::admin::console::text;
-use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::Column::{Number, Text};
-use crate::admin::console::widgets::{self, Button, Field, Tone, form, heading, hidden, prose};
-use crate::admin::operations::{self, ResetPreview, ResetStep};
-use crate::admin::problem::Problem;
+use crate::console::text;
+use crate::console::visit::{Outcome, Page, Visit, link};
+use crate::console::widgets::Column::{Number, Text};
+use crate::console::widgets::{self, Button, Field, Tone, form, heading, hidden, prose};
+use crate::operations::{self, ResetPreview, ResetStep};
+use crate::problem::Problem;
 
 /// Partitions that a preview lists. Its sums count all.
 const PREVIEW_ROWS: usize = 100;

@@ -7,12 +7,12 @@ use maud::{Markup, html};
 use tidelog_messages::protocol::{ConsumerGroupInfo, GroupLag, GroupLags};
 use tidelog_wire::lengths::{narrow, wide};
 
-use crate::admin::console::visit::{Page, Visit, link};
-use crate::admin::console::widgets::Column::{Number, Sorted, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, section, unknown};
-use crate::admin::console::{contents, plots, text};
-use crate::admin::operations::{self, GroupDetail};
-use crate::admin::problem::Problem;
+use crate::console::visit::{Page, Visit, link};
+use crate::console::widgets::Column::{Number, Sorted, Text};
+use crate::console::widgets::{self, Pager, ROWS, Tone, known, section, unknown};
+use crate::console::{contents, plots, text};
+use crate::operations::{self, GroupDetail};
+use crate::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (lags, queues) =

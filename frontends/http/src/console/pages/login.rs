@@ -2,10 +2,10 @@
 
 use maud::html;
 
-use crate::admin::console::sign_on;
-use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::{self, Button, Field, hidden};
-use crate::admin::problem::Problem;
+use crate::console::sign_on;
+use crate::console::visit::{Outcome, Page, Visit, link};
+use crate::console::widgets::{self, Button, Field, hidden};
+use crate::problem::Problem;
 
 pub(super) async fn login_form(visit: &Visit) -> Result<Page, Problem> {
     Ok(page(visit, visit.fields.text("next")))

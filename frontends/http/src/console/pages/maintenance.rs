@@ -10,12 +10,12 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::lengths::wide;
 
 use super::cluster::newest_events;
-use crate::admin::console::text;
-use crate::admin::console::visit::{Page, Visit, link, within};
-use crate::admin::console::widgets::Column::{Number, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table};
-use crate::admin::operations::{self, BackupState, Backups, ChannelNames};
-use crate::admin::problem::Problem;
+use crate::console::text;
+use crate::console::visit::{Page, Visit, link, within};
+use crate::console::widgets::Column::{Number, Text};
+use crate::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table};
+use crate::operations::{self, BackupState, Backups, ChannelNames};
+use crate::problem::Problem;
 
 /// The newest events among which these pages look for their own.
 const EVENTS_SEARCHED: u32 = 500;

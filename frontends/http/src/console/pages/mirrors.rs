@@ -6,14 +6,12 @@ use maud::{Markup, html};
 use tidelog_messages::protocol::{CopyState, MirrorConcernKind, MirrorLag, MirrorState, MirrorStatus};
 use tidelog_wire::lengths::wide;
 
-use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::Column::{self, Number, Text};
-use crate::admin::console::widgets::{
-    self, Button, DOCUMENTATION, Pager, ROWS, Tone, known, prose, section, table,
-};
-use crate::admin::console::{contents, text};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::console::visit::{Outcome, Page, Visit, link};
+use crate::console::widgets::Column::{self, Number, Text};
+use crate::console::widgets::{self, Button, DOCUMENTATION, Pager, ROWS, Tone, known, prose, section, table};
+use crate::console::{contents, text};
+use crate::operations;
+use crate::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let all = operations::mirrors(&visit.caller).await?;

@@ -9,8 +9,8 @@ use jiff::{Span, SpanRelativeTo, Timestamp};
 use tidelog_operations::reset_offsets::ResetTo;
 use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 
-use crate::admin::console::visit::number;
-use crate::admin::problem::Problem;
+use crate::console::visit::number;
+use crate::problem::Problem;
 
 /// What [`position`] accepts.
 pub(super) const POSITIONS: &str =

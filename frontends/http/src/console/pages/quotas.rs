@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 use tidelog_messages::quotas::{Direction, Entity, Rates};
 
-use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::Column::{Actions, Number, Text};
-use crate::admin::console::widgets::{self, Button, Field, Pager, ROWS, Tone, hidden};
-use crate::admin::console::{contents, text};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::console::visit::{Outcome, Page, Visit, link};
+use crate::console::widgets::Column::{Actions, Number, Text};
+use crate::console::widgets::{self, Button, Field, Pager, ROWS, Tone, hidden};
+use crate::console::{contents, text};
+use crate::operations;
+use crate::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (mut quotas, matches) = (operations::quotas(&visit.caller).await?, widgets::matcher(visit));

@@ -15,12 +15,12 @@ use tidelog_wire::lengths::wide;
 
 use super::channels::above;
 use super::positions::{POSITIONS, position};
-use crate::admin::console::contents::{self, Format, excerpt};
-use crate::admin::console::text;
-use crate::admin::console::visit::{Page, Visit, link};
-use crate::admin::console::widgets::{self, Field, Tone, heading, hidden, prose};
-use crate::admin::operations;
-use crate::admin::problem::Problem;
+use crate::console::contents::{self, Format, excerpt};
+use crate::console::text;
+use crate::console::visit::{Page, Visit, link};
+use crate::console::widgets::{self, Field, Tone, heading, hidden, prose};
+use crate::operations;
+use crate::problem::Problem;
 
 /// Records on one page.
 const PAGE: u32 = 50;
@@ -310,26 +310,26 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
 }
 
 /// The state of a live tail.
-pub(in crate::admin::console) struct Tail<'a> {
+pub(in crate::console) struct Tail<'a> {
     visit: &'a Visit,
     /// `None` until the channel is found.
     search: Option<Search>,
 }
 
 /// What a tail has found.
-pub(in crate::admin::console) struct Step {
+pub(in crate::console) struct Step {
     /// New rows, the newest first, and the cursor behind them. `None` if the cursor has not moved.
-    pub(in crate::admin::console) news: Option<(Markup, String)>,
-    pub(in crate::admin::console) problem: Option<Problem>,
+    pub(in crate::console) news: Option<(Markup, String)>,
+    pub(in crate::console) problem: Option<Problem>,
 }
 
 impl<'a> Tail<'a> {
-    pub(in crate::admin::console) const fn new(visit: &'a Visit) -> Self {
+    pub(in crate::console) const fn new(visit: &'a Visit) -> Self {
         Self { visit, search: None }
     }
 
     /// Reads what has arrived since the last step.
-    pub(in crate::admin::console) async fn step(&mut self) -> Step {
+    pub(in crate::console) async fn step(&mut self) -> Step {
         self.read().await.unwrap_or_else(|problem| Step { news: None, problem: Some(problem) })
     }
 

@@ -7,12 +7,12 @@ use tidelog_messages::protocol::{
 
 use super::channels::setting_value;
 use super::dead_letters;
-use crate::admin::console::visit::{Page, Visit, link};
-use crate::admin::console::widgets::Column::{self, Number, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table, unknown};
-use crate::admin::console::{contents, text};
-use crate::admin::operations::{self, NamedQueue};
-use crate::admin::problem::Problem;
+use crate::console::visit::{Page, Visit, link};
+use crate::console::widgets::Column::{self, Number, Text};
+use crate::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table, unknown};
+use crate::console::{contents, text};
+use crate::operations::{self, NamedQueue};
+use crate::problem::Problem;
 
 /// Most partitions that one notice names.
 const NAMED_MAX: usize = 10;

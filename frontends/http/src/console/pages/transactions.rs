@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 use tidelog_messages::protocol::{OpenRecords, Owner, TransactionInfo};
 
-use crate::admin::console::visit::{Page, Visit, link};
-use crate::admin::console::widgets::Column::{Number, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, section};
-use crate::admin::console::{contents, text};
-use crate::admin::operations::{self, HeldPartitions};
-use crate::admin::problem::Problem;
+use crate::console::visit::{Page, Visit, link};
+use crate::console::widgets::Column::{Number, Text};
+use crate::console::widgets::{self, Pager, ROWS, Tone, section};
+use crate::console::{contents, text};
+use crate::operations::{self, HeldPartitions};
+use crate::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let HeldPartitions { held, channels, complete } = operations::held_partitions(&visit.caller).await?;

@@ -7,7 +7,7 @@ use tidelog_messages::kafka::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup, ErrorCode,
 };
 
-use crate::kafka::apis::authorized;
+use crate::apis::authorized;
 
 pub(super) async fn answer(
     broker: &Broker,

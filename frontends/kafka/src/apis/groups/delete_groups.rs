@@ -3,7 +3,7 @@
 use tidelog_broker::Broker;
 use tidelog_messages::kafka::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, ErrorCode};
 
-use crate::kafka::errors::of_share_group;
+use crate::errors::of_share_group;
 
 pub(super) async fn answer(broker: &Broker, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut response = DeleteGroupsResponse::default();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_broker::Broker;
 use tidelog_messages::kafka::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, ErrorCode};
 
-use crate::kafka::apis::authorized;
+use crate::apis::authorized;
 
 /// Since this version, an unknown group is an error, and not a dead group.
 const UNKNOWN_IS_ERROR: i16 = 6;

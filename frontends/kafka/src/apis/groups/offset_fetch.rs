@@ -57,7 +57,7 @@ async fn fetch(
 /// librdkafka gives up a partition whose coordinator has moved, but not one with `UNSTABLE_OFFSET_COMMIT`. If its
 /// assignment has changed meanwhile, it continues with the offset beside that code, and -1 would reset its position.
 /// Other clients must not get this: sarama finds a new coordinator only after the error of a partition.
-pub(in crate::kafka::apis) fn make_librdkafka_retry(response: &mut OffsetFetchResponse) {
+pub(in crate::apis) fn make_librdkafka_retry(response: &mut OffsetFetchResponse) {
     let of_groups = response.groups.iter_mut().flat_map(|group| &mut group.topics);
     let partitions = response.topics.iter_mut().chain(of_groups).flat_map(|topic| &mut topic.partitions);
     for partition in partitions.filter(|partition| PASSING.contains(&partition.error_code)) {

@@ -18,7 +18,7 @@ use tidelog_messages::protocol::AccessRequest;
 
 use super::bindings::{self, ALL, DENY, Pattern, Shown};
 use super::changes::Changes;
-use crate::kafka::errors::{self, Refused};
+use crate::errors::{self, Refused};
 
 async fn rules(broker: &Broker) -> Result<Vec<Acl>, Refused> {
     broker.access().rules().await.map_err(|error| errors::of_cluster(&error))

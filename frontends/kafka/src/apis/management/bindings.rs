@@ -15,7 +15,7 @@ use tidelog_messages::kafka::bindings::{
 };
 use tidelog_messages::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
 
-use crate::kafka::errors::Refused;
+use crate::errors::Refused;
 
 /// The resource of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

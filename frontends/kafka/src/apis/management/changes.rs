@@ -9,7 +9,7 @@ use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::ErrorCode;
 use tidelog_messages::protocol::{AccessRequest, Request, Retry};
 
-use crate::kafka::errors::{self, Refused};
+use crate::errors::{self, Refused};
 
 /// The changes of one request.
 pub(super) struct Changes<'a> {

@@ -20,7 +20,7 @@ use tidelog_messages::protocol::AccessRequest;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 
 use super::changes::Changes;
-use crate::kafka::errors::{self, Refused};
+use crate::errors::{self, Refused};
 
 /// Kafka's limits.
 const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;

@@ -12,8 +12,8 @@ use tidelog_messages::protocol::{Answer, GroupInfo, MemberNode, ReplicaRole, Req
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, RaftIndex};
 
-use crate::kafka::brokers::{host_of, number_of};
-use crate::kafka::errors::{self, Refused};
+use crate::brokers::{host_of, number_of};
+use crate::errors::{self, Refused};
 
 const TOPIC: &str = "__cluster_metadata";
 /// The name of the addresses at which nodes reach each other.

@@ -14,7 +14,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::GroupId;
 
-use crate::kafka::errors::{self, Refused};
+use crate::errors::{self, Refused};
 
 /// Types of elections.
 const PREFERRED: i8 = 0;

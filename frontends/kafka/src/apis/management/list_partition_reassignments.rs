@@ -12,8 +12,8 @@ use tidelog_messages::kafka::{
 };
 use tidelog_messages::protocol::{MemberGroup, Want};
 
-use crate::kafka::brokers::number_of;
-use crate::kafka::errors::{self, Refused};
+use crate::brokers::number_of;
+use crate::errors::{self, Refused};
 
 pub(super) async fn answer(
     broker: &Broker,

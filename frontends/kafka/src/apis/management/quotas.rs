@@ -16,7 +16,7 @@ use tidelog_messages::protocol::AccessRequest;
 use tidelog_messages::quotas::{Direction, Entity, Name, QuotaChange, RATE_MAX, RateChange, Rates};
 
 use super::changes::Changes;
-use crate::kafka::errors::{self, Refused};
+use crate::errors::{self, Refused};
 
 /// Kafka's types of entities. Nobody has a quota of the last one.
 const USER: &str = "user";

@@ -12,7 +12,7 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::bindings::{ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID};
 use super::{acls, credentials, describe_quorum, elect_leaders, list_partition_reassignments, quotas};
-use crate::kafka::apis::{create_partitions, create_topics};
+use crate::apis::{create_partitions, create_topics};
 
 const READ: i8 = 3;
 const WRITE: i8 = 4;

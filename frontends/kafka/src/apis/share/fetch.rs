@@ -1,4 +1,4 @@
-//! `ShareFetch` and `ShareAcknowledge`, within a [session](crate::kafka::share_sessions).
+//! `ShareFetch` and `ShareAcknowledge`, within a [session](crate::share_sessions).
 //!
 //! The acknowledgements of a fetch share one raft entry with its new locks. A closed session returns its records without a failure.
 //!
@@ -23,13 +23,13 @@ use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 
 use super::ERROR_PAUSE;
-use crate::budget::ResponseBudget;
-use crate::kafka::brokers::{endpoints, leader_hint};
-use crate::kafka::connection::Client;
-use crate::kafka::errors::{Refused, of_queue, refusal};
-use crate::kafka::partitions::offset;
-use crate::kafka::sessions::FAILED_MAX;
-use crate::kafka::share_sessions::{CLOSE, OPEN, ShareSession};
+use crate::brokers::{endpoints, leader_hint};
+use crate::connection::Client;
+use crate::errors::{Refused, of_queue, refusal};
+use crate::partitions::offset;
+use crate::sessions::FAILED_MAX;
+use crate::share_sessions::{CLOSE, OPEN, ShareSession};
+use tidelog_server::session::ResponseBudget;
 
 /// The first version with the record limit. Some clients of earlier ones ask one node at a time, as all do with that limit.
 const RECORD_LIMIT_FROM: i16 = 2;
@@ -40,12 +40,12 @@ type TopicPartition = (ChannelUuid, i32);
 type Partitions = BTreeMap<TopicPartition, ShareFetchPartitionResponse>;
 
 /// Answers a fetch. Returns the response with the budget for its records.
-pub(in crate::kafka::apis) async fn answer(
+pub(in crate::apis) async fn answer(
     client: &Client,
     version: i16,
     request: ShareFetchRequest,
 ) -> (ShareFetchResponse, Option<ResponseBudget>) {
-    let mut budget = ResponseBudget::new(Arc::clone(&client.budget));
+    let mut budget = client.session.response_memory();
     let mut response = ShareFetchResponse::default();
     match fetch(client, version, &request, &mut budget).await {
         Ok((lock, partitions)) => {
@@ -75,7 +75,7 @@ async fn fetch(
     request: &ShareFetchRequest,
     budget: &mut ResponseBudget,
 ) -> Result<(Duration, Partitions), Refused> {
-    let (broker, epoch) = (&client.broker, request.share_session_epoch);
+    let (broker, epoch) = (client.broker(), request.share_session_epoch);
     let (group, member, lock) = member(broker, &request.group_id, &request.member_id)?;
     let session = if epoch == OPEN {
         open(client, group, member, &request.topics)?
@@ -127,7 +127,7 @@ pub(super) async fn acknowledge(
     request: ShareAcknowledgeRequest,
 ) -> ShareAcknowledgeResponse {
     let (broker, epoch, mut partitions) =
-        (&client.broker, request.share_session_epoch, named(&request.topics));
+        (client.broker(), request.share_session_epoch, named(&request.topics));
     let resumed = member(broker, &request.group_id, &request.member_id).and_then(|(group, member, lock)| {
         Ok((group, lock, client.shared.share_sessions.resume(broker, group, member, epoch)?))
     });
@@ -229,7 +229,7 @@ fn open(
     let session = client
         .shared
         .share_sessions
-        .open(&client.broker, group, member)
+        .open(client.broker(), group, member)
         .map_err(|error| of_request(&error))?;
     *client.share_session.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&session));
     Ok(session)

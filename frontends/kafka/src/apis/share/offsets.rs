@@ -15,8 +15,8 @@ use tidelog_messages::protocol::{QueueInfo, ShareGroupInfo};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 
 use super::unknown_group;
-use crate::kafka::errors::{self, Refused, of_any, of_share_group};
-use crate::kafka::partitions::offset;
+use crate::errors::{self, Refused, of_any, of_share_group};
+use crate::partitions::offset;
 
 pub(super) async fn describe(
     broker: &Broker,

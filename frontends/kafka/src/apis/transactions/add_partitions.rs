@@ -8,7 +8,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::LogId;
 
-use crate::kafka::errors::{self, Knows};
+use crate::errors::{self, Knows};
 
 pub(super) async fn answer(
     broker: &Broker,

@@ -8,8 +8,8 @@ use tidelog_messages::kafka::{
     ActiveProducer, DescribeProducersRequest, DescribeProducersResponse, PartitionProducers, TopicProducers,
 };
 
-use crate::kafka::errors;
-use crate::kafka::partitions::offset;
+use crate::errors;
+use crate::partitions::offset;
 
 pub(super) async fn answer(broker: &Broker, request: DescribeProducersRequest) -> DescribeProducersResponse {
     // Each partition once. Otherwise a small request could have an answer of any size.

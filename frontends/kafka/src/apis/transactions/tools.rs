@@ -10,7 +10,7 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::{TransactionInfo, TransactionStatus, TransactionSummary};
 use tokio::time::timeout;
 
-use crate::kafka::errors::{self, Knows};
+use crate::errors::{self, Knows};
 
 /// The states that Kafka has. No id is in one of the last two here.
 const STATES: [&str; 8] = [

@@ -17,7 +17,7 @@ fn configuration(flags: &[&str]) -> Result<Configuration, ConfigError> {
 fn capacity(flags: &[&str], mib: u64, open_files: u64) -> (Capacity, Vec<String>) {
     let memory = Some(Available { bytes: mib << 20, source: "the container's limit" });
     let configuration = configuration(flags).unwrap();
-    let capacity = Capacity::of(&configuration, Machine { memory, open_files: Some(open_files) });
+    let capacity = Capacity::of(&configuration, Machine { memory, open_files: Some(open_files) }, 3);
     (capacity, capacity.excesses(&configuration.settings).iter().map(ToString::to_string).collect())
 }
 
@@ -27,7 +27,7 @@ fn the_default_follows_the_container_and_the_text_says_so() {
     assert_eq!(
         found.to_string(),
         "768 MiB of memory (the container's limit is 1024 MiB), 524288 open files, 15420 Kafka connections, 384 native \
-         connections, 96 MiB for large requests, 96 MiB for the responses of each protocol"
+         connections, 1536 of HTTP, 96 MiB for large requests, 64 MiB for the responses of each protocol"
     );
     assert!(warnings.is_empty(), "{warnings:?}");
 }
@@ -38,9 +38,10 @@ fn connections_take_what_memory_and_files_allow_and_leave_files_for_segments() {
     let small = ["--limits-memory", "512MiB"];
     assert_eq!(capacity(&small, 16_384, 524_288).0.kafka_connections, 10_280);
     assert_eq!(capacity(&[&small[..], &TLS].concat(), 16_384, 524_288).0.kafka_connections, 5_461);
-    assert_eq!(capacity(&[], 16_384, 8_192).0.kafka_connections, 8_192 - 2_048 - 512 - 512);
-    assert_eq!(capacity(&TLS, 16_384, 8_192).0.kafka_connections, 4_096);
-    assert_eq!(capacity(&[], 16_384, 1_024).0.kafka_connections, 256);
+    assert_eq!(capacity(&[], 16_384, 8_192).0.kafka_connections, (8_192 - 2_048 - 512 - 512) / 8 * 7);
+    assert_eq!(capacity(&[], 16_384, 8_192).0.other_connections, 192 + 640);
+    assert_eq!(capacity(&TLS, 16_384, 8_192).0.kafka_connections, 3_456);
+    assert_eq!(capacity(&[], 16_384, 1_024).0.kafka_connections, 224);
 }
 
 /// Regression: at most 1,024 clients could wait for their login, whatever `limits.connections` was.
@@ -49,7 +50,7 @@ fn as_many_clients_may_wait_for_their_login_as_may_connect_if_the_files_suffice(
     let many = [&["--limits-connections", "20000"][..], &TLS].concat();
     assert_eq!(capacity(&many, 16_384, 524_288).0.queued_logins(), 20_000);
     assert_eq!(capacity(&TLS, 16_384, 8_192).0.queued_logins(), 1_024);
-    assert_eq!(capacity(&TLS, 16_384, 1_024).0.queued_logins(), 128);
+    assert_eq!(capacity(&TLS, 16_384, 1_024).0.queued_logins(), 112);
 }
 
 #[test]
@@ -62,7 +63,7 @@ fn the_keys_of_release_0_1_override_and_a_limit_that_does_not_fit_is_a_warning()
     let (found, warnings) = capacity(&flags, 1_024, 8_192);
     assert_eq!((found.kafka_connections, found.request_bytes), (9_000, 512 << 20));
     let [connections, requests] = &warnings[..] else { panic!("{warnings:?}") };
-    assert!(connections.starts_with("E2245 `limits.connections` is 9000") && connections.contains("5120"));
+    assert!(connections.starts_with("E2245 `limits.connections` is 9000") && connections.contains("4480"));
     assert!(requests.starts_with("E2245 `limits.in_flight_bytes`"), "{requests}");
 }
 

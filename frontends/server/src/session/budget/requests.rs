@@ -61,7 +61,7 @@ impl Owner {
 
 /// The budget of a node.
 #[derive(Debug)]
-pub(crate) struct RequestBudget {
+pub(in crate::session) struct RequestBudget {
     bytes: usize,
     /// The bytes that the reserves of all connections may have together.
     reserves: Arc<Budget>,
@@ -95,7 +95,7 @@ struct Waiter {
 
 impl RequestBudget {
     /// Creates a budget of `bytes`. A request above the part of its owner counts as that part.
-    pub(crate) fn new(broker: &Broker, bytes: usize) -> Arc<Self> {
+    pub(in crate::session) fn new(broker: &Broker, bytes: usize) -> Arc<Self> {
         let task = "Find the clients of this principal that leave requests unfinished, or raise `limits.memory` up to 2GiB. \
                     Its small requests may wait for large ones meanwhile.";
         let reserves = broker.budget("bytes of small requests", wide(bytes / 4), task);
@@ -130,7 +130,7 @@ impl RequestBudget {
     }
 
     /// A principal whose requests wait because it has its part.
-    pub(crate) fn at_limit(&self) -> Option<InUse> {
+    pub(in crate::session) fn at_limit(&self) -> Option<InUse> {
         let state = self.state();
         let owner @ Owner { client, .. } = state.at_limit.first()?;
         let waiting =
@@ -199,11 +199,12 @@ impl Drop for Claim {
 
 /// The memory for the requests of one connection.
 #[derive(Debug)]
-pub(crate) struct ConnectionRequests {
+pub struct ConnectionRequests {
     node: Arc<RequestBudget>,
     client: Arc<Principal>,
     /// The limit of the connection, for requests of all sizes.
     bytes: Arc<Semaphore>,
+    bytes_max: usize,
     own: Arc<Semaphore>,
     reserve: Arc<Semaphore>,
     /// Its requests in the budget of the node, and some that were.
@@ -225,7 +226,7 @@ struct Holder {
 
 /// The memory of one request, released when dropped.
 #[derive(Debug)]
-pub(crate) struct RequestShare {
+pub struct RequestShare {
     _of_connection: Option<OwnedSemaphorePermit>,
     source: Source,
 }
@@ -240,11 +241,12 @@ enum Source {
 
 impl ConnectionRequests {
     /// The unanswered requests of this connection of `client` may have `bytes` together.
-    pub(crate) fn new(node: &Arc<RequestBudget>, client: Principal, bytes: usize) -> Self {
+    pub(in crate::session) fn new(node: &Arc<RequestBudget>, client: Principal, bytes: usize) -> Self {
         Self {
             node: Arc::clone(node),
             client: Arc::new(client),
             bytes: Arc::new(Semaphore::new(bytes)),
+            bytes_max: bytes,
             own: Arc::new(Semaphore::new(OWN_BYTES)),
             reserve: Arc::new(Semaphore::new(RESERVE_BYTES)),
             holders: Mutex::default(),
@@ -252,9 +254,9 @@ impl ConnectionRequests {
         }
     }
 
-    /// Waits for the memory of a request of `bytes`, which must be within the limit of the connection.
-    pub(crate) async fn take(&self, bytes: usize, may_write: bool) -> RequestShare {
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+    /// Waits for the memory of a request of `bytes`. One above the limit of the connection waits until it is the only one.
+    pub async fn take(&self, bytes: usize, may_write: bool) -> RequestShare {
+        let permits = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
         // The semaphores are never closed.
         let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
         if let Ok(permit) = Arc::clone(&self.own).try_acquire_many_owned(permits) {
@@ -278,7 +280,10 @@ impl ConnectionRequests {
 
     /// As [`ConnectionRequests::take`], for TCP: a connection that reads nothing cannot notice that its
     /// client has left. So the caller must close it after an error.
-    pub(crate) async fn take_in_time(
+    ///
+    /// # Errors
+    /// The wait has taken three stall times.
+    pub async fn take_in_time(
         &self,
         bytes: usize,
         may_write: bool,
@@ -307,7 +312,7 @@ impl ConnectionRequests {
 
     /// Completes when a request of this connection is stalled. The caller must then close the
     /// connection. Runs no timer while the connection has nothing of the node's budget.
-    pub(crate) async fn stalled(&self, stall: Duration) -> Stalled {
+    pub(in crate::session) async fn stalled(&self, stall: Duration) -> Stalled {
         loop {
             let is_idle = self.holders().is_empty();
             if is_idle {
@@ -342,7 +347,7 @@ impl ConnectionRequests {
 
 impl RequestShare {
     /// Notes how many bytes of the request have not arrived yet. Call it after each read.
-    pub(crate) fn note_missing(&self, missing: usize) {
+    pub fn note_missing(&self, missing: usize) {
         let Source::Node(holder) = &self.source else { return };
         if missing == 0 || holder.missing.load(Ordering::Relaxed).saturating_sub(missing) >= STEP_BYTES {
             holder.ticks.store(0, Ordering::Relaxed);

@@ -4,7 +4,7 @@ use tidelog_wire::limits::MIB;
 use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::budget::tests::broker;
+use crate::session::budget::tests::broker;
 
 const STALL: Duration = Duration::from_secs(30);
 

@@ -1,0 +1,422 @@
+//! The start of a node, step by step.
+//!
+//! 1. Check master keys, data directory, certificates and addresses, without any change to its logs.
+//! 2. Start the front-ends that serve during the recovery, so that operators can watch it.
+//! 3. Recover and join the cluster.
+//! 4. Start the other front-ends.
+//! 5. Write `addresses.json`. Its existence tells other programs that the node accepts clients.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tidelog_archive::remote;
+use tidelog_broker::{Broker, BrokerError, MemoryLimit};
+use tidelog_consensus::raft_log::open_engine_log;
+use tidelog_engine::directory::lock::{self, LockError};
+use tidelog_engine::encryption::MasterKeys;
+use tidelog_engine::storage::Storage;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::Node;
+use tidelog_node::keys::Encryption;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::{
+    self, ArchiveConfig, Fatal, NodeConfig, NodeHandle, Start, SystemClock, TokioExecutor,
+};
+use tidelog_tls::{Credentials, HostCredentials};
+use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::capacity::Capacity;
+use super::credentials::{self, PemPaths};
+use super::error::ServerError;
+use super::handle::Phase;
+use super::host_certificates::{self, HostFiles};
+use super::master_keys::Loader;
+use super::ports::{self, Addresses};
+use super::profile::ProfileWriter;
+use super::renewal::{Renewal, Renewed};
+use super::run::{FrontEnds, Plan, Serving, Signals};
+use super::sources::SourceFiles;
+use super::{access, directory, limits, notices};
+use crate::Host;
+use crate::config::{Configuration, Settings, StartMode};
+use crate::front_end::{Bound, catching};
+use crate::session::{Clients, RequestMemory};
+
+/// Time between two looks for segments that the archive does not have.
+const ARCHIVE_PAUSE: Duration = Duration::from_secs(5);
+/// Longest wait until a stopped node has released its data directory.
+const RELEASED_WITHIN: Duration = Duration::from_secs(15);
+
+/// Everything that is prepared before consensus starts.
+struct Prepared {
+    storage: Arc<dyn Storage>,
+    start: Start,
+    master_keys: MasterKeys,
+    credentials: Credentials,
+    /// Their files.
+    paths: PemPaths,
+    /// The files for clients, if the node creates its own certificates.
+    client: Option<PemPaths>,
+    /// The certificate for Kafka clients, if there is one.
+    host_credentials: Option<HostCredentials>,
+    /// The certificate for admin HTTP, if there is one.
+    admin_credentials: Option<HostCredentials>,
+}
+
+/// Checks data directory and certificates. Creates the certificates if none are configured.
+fn prepare(
+    configuration: &Configuration,
+    mode: StartMode,
+    master_keys: MasterKeys,
+) -> Result<Prepared, ServerError> {
+    let settings = &configuration.settings;
+    let (node, data_dir) = (NodeId(settings.node), &settings.data_dir);
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let owner = directory::owner(storage.as_ref(), data_dir)?;
+    tidelog_node::downgrade::check(storage.as_ref(), data_dir, limits::apply_version_max(settings))?;
+    let start = directory::decide(configuration, mode, owner)?;
+    tidelog_engine::directory::raft_volume::check(storage.as_ref(), data_dir, settings.raft_dir.as_deref())?;
+    let (paths, client) = match credentials::given(settings) {
+        Some(paths) => (paths, None),
+        None => {
+            if owner.is_none_or(|owner| owner.boot_epoch == BootEpoch::ZERO) {
+                let cluster = match owner {
+                    Some(owner) => owner.cluster,
+                    None => directory::format(&storage, data_dir, node)?,
+                };
+                credentials::make_own(storage.as_ref(), data_dir, node, cluster)?;
+            }
+            (credentials::own_node(data_dir, node), Some(credentials::own_client(data_dir)))
+        }
+    };
+    let credentials = credentials::load(storage.as_ref(), &paths, node)?;
+    let host_files = HostFiles::given(settings);
+    let host_credentials = host_files.map(|files| files.load(storage.as_ref())).transpose()?;
+    let admin_credentials =
+        HostFiles::of_admin(settings).map(|files| files.load(storage.as_ref())).transpose()?;
+    Ok(Prepared {
+        storage,
+        start,
+        master_keys,
+        credentials,
+        paths,
+        client,
+        host_credentials,
+        admin_credentials,
+    })
+}
+
+/// Starts the node. `again` is set for a restart within this process.
+///
+/// After an error, no node runs. The second result is the error of a step after the recovery: the caller must then stop
+/// the node.
+pub(super) async fn start(
+    plan: &Plan,
+    signals: &Signals,
+    again: Option<Start>,
+    fatal: Fatal,
+) -> Result<(Serving, Result<(), ServerError>), ServerError> {
+    let Plan { configuration, capacity, .. } = plan;
+    let settings = &configuration.settings;
+    let keys = Loader::new(settings)?;
+    let mut prepared = prepare(configuration, plan.mode, keys.load().await?)?;
+    access::warn_of_others(settings, &prepared.paths.key);
+    let wanted = configuration.endpoints();
+    let (addresses, bound) = match again {
+        Some(start) => {
+            prepared.start = start;
+            released(&settings.data_dir).await;
+            ports::claim_again(&wanted, &plan.front_ends).await?
+        }
+        None => ports::claim(&wanted, &plan.front_ends)?,
+    };
+
+    let metrics = Arc::new(NodeMetrics::default());
+    let broker = new_broker(settings, capacity, Arc::clone(&metrics));
+    #[cfg(feature = "schemas")]
+    super::schemas::attach(&broker, settings)?;
+    let oidc = super::oidc::attach(&broker, settings)?;
+    broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
+    if let Some(credentials) = &prepared.admin_credentials {
+        broker.access().attach_admin_certificate(credentials.clone());
+    }
+    let mut front_ends = FrontEnds::default();
+    let requests = RequestMemory::new(&broker, capacity.request_bytes);
+    let clients = |name, connections| {
+        Clients::new(&broker, name, limits::of_connections(settings, capacity, connections), requests.clone())
+    };
+    let host = Host {
+        clients: clients("embedded", 1),
+        configuration: Arc::clone(configuration),
+        capacity: *capacity,
+        addresses,
+        credentials: prepared.credentials.clone(),
+        kafka_credentials: prepared.host_credentials.clone(),
+        admin_credentials: prepared.admin_credentials.clone(),
+        sign_on: oidc.console.clone(),
+        stop: front_ends.stop.clone(),
+    };
+    let serve = |front_ends: &mut FrontEnds, Bound { name, connections_max, serve, .. }| {
+        let host = Host { clients: clients(name, connections_max(capacity)), ..host.clone() };
+        let task = catching(name, || serve(host))?;
+        front_ends.spawn(name, task.map_err(|source| ServerError::FrontEnd { front_end: name, source })?);
+        Ok::<_, ServerError>(())
+    };
+    let (early, late): (Vec<_>, Vec<_>) = bound.into_iter().partition(|bound| bound.serves_during_recovery);
+    early.into_iter().try_for_each(|bound| serve(&mut front_ends, bound))?;
+
+    let config = node_config(configuration, capacity.memory, &prepared, &host.addresses, metrics, fatal)?;
+    signals.phase.send_replace(Phase::Recovering(Arc::downgrade(&broker)));
+    let handle = recover(config).await?;
+    broker.attach(handle.clone());
+    oidc.keep_keys(Arc::clone(&broker));
+    broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
+    tokio::spawn(keys.run(Arc::clone(&broker), signals.reloads.clone()).boxed());
+    spawn_tasks(&broker, &handle, configuration);
+
+    let mut serving = Serving {
+        broker: Arc::clone(&broker),
+        handle,
+        front_ends,
+        session: None,
+        tasks: JoinSet::new(),
+        #[cfg(feature = "otlp")]
+        traces: None,
+    };
+    let served = late.into_iter().try_for_each(|bound| serve(&mut serving.front_ends, bound));
+    let opened = served.and_then(|()| open(&mut serving, &host, prepared, signals));
+    Ok((serving, opened))
+}
+
+/// Recovers the data directory, and starts consensus. If the caller stops waiting, the node ends after its recovery.
+async fn recover(config: NodeConfig) -> Result<NodeHandle, ServerError> {
+    /// Abandons a node that nobody has taken.
+    struct Started(Option<NodeHandle>);
+
+    impl Drop for Started {
+        fn drop(&mut self) {
+            if let Some((handle, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
+                runtime.spawn(async move { handle.abandon().await }.boxed());
+            }
+        }
+    }
+
+    let (sender, receiver) = oneshot::channel();
+    let starting = async move {
+        let started = Box::pin(Node::start(config)).await;
+        drop(sender.send(started.map(|handle| Started(Some(handle)))));
+    };
+    tokio::spawn(starting.boxed());
+    let handle = receiver.await.ok().transpose()?.and_then(|mut started| started.0.take());
+    let handle =
+        handle.ok_or_else(|| ServerError::Failed { reason: "its recovery has panicked".to_owned() })?;
+    for note in handle.recovery_notes() {
+        tracing::info!("recovery: {note}");
+    }
+    Ok(handle)
+}
+
+/// The last steps: tells the program and other processes that the node accepts clients.
+fn open(
+    serving: &mut Serving,
+    host: &Host,
+    prepared: Prepared,
+    signals: &Signals,
+) -> Result<(), ServerError> {
+    let Host { configuration, addresses, clients, .. } = host;
+    #[cfg(feature = "otlp")]
+    {
+        serving.traces = super::traces::Traces::start(&serving.broker, &configuration.settings)?;
+    }
+    let unexpected = |error| BrokerError::Unexpected { outcome: format!("{error}") }.to_string();
+    let session =
+        Arc::new(clients.open_own().map_err(|error| ServerError::Failed { reason: unexpected(error) })?);
+    announce(configuration, &serving.handle, addresses, &prepared)?;
+    let renewal = renewal(configuration, prepared, addresses, &serving.broker);
+    serving.tasks.spawn(renewal.run(signals.reloads.clone()).boxed());
+    signals.phase.send_replace(Phase::Running {
+        broker: Arc::downgrade(&serving.broker),
+        session: Arc::downgrade(&session),
+        addresses: addresses.clone(),
+    });
+    serving.session = Some(session);
+    Ok(())
+}
+
+fn new_broker(settings: &Settings, capacity: &Capacity, metrics: Arc<NodeMetrics>) -> Arc<Broker> {
+    let (limits, admins) = (limits::of_requests(settings, capacity.memory), settings.access_admins.clone());
+    let broker =
+        Broker::new(NodeId(settings.node), limits, admins, metrics, tidelog_broker::Effects::system());
+    capacity.publish(broker.counts());
+    Arc::new(broker)
+}
+
+/// Starts the tasks that end by themselves when the node stops.
+fn spawn_tasks(broker: &Arc<Broker>, handle: &NodeHandle, configuration: &Configuration) {
+    let sources = Arc::new(SourceFiles::new(configuration.mirror_sources()));
+    drop(tidelog_mirror::start(Arc::clone(broker), handle.clone(), sources));
+    let (watching, naming) = (Arc::clone(broker), Arc::clone(broker));
+    tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
+    if let Some(name) = configuration.settings.cluster_name.clone() {
+        tokio::spawn(async move { drop(naming.cluster().give_first_name(name).await) }.boxed());
+    }
+}
+
+fn renewal(
+    configuration: &Configuration,
+    prepared: Prepared,
+    endpoints: &Addresses,
+    broker: &Arc<Broker>,
+) -> Renewal {
+    let Prepared { storage, credentials, paths, host_credentials, admin_credentials, .. } = prepared;
+    let settings = &configuration.settings;
+    let mut renewed = vec![Renewed::Node { paths, node: NodeId(settings.node), credentials }];
+    if let Some((files, credentials)) = HostFiles::given(settings).zip(host_credentials) {
+        renewed.push(Renewed::Host {
+            files,
+            credentials,
+            hosts: host_certificates::hosts(configuration, endpoints),
+        });
+    }
+    if let Some((files, credentials)) = HostFiles::of_admin(settings).zip(admin_credentials)
+        && let Some(admin) = endpoints.admin
+    {
+        let host = configuration.advertised_admin(admin).host();
+        renewed.push(Renewed::Admin { files, credentials, host });
+    }
+    Renewal { storage, renewed, broker: Arc::clone(broker) }
+}
+
+/// Waits until the stopped node has released the data directory. A read or a transfer may use it a
+/// little longer. After the timeout, the next start reports the process that holds it.
+pub(super) async fn released(data_dir: &Path) {
+    let deadline = tokio::time::Instant::now() + RELEASED_WITHIN;
+    while let Err(LockError::Held { .. }) = lock::take(&OsStorage, data_dir)
+        && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The address of HTTP in the catalogue. It is empty without that front-end.
+fn registered_admin(configuration: &Configuration, addresses: &Addresses) -> String {
+    addresses.admin.map(|address| configuration.registered_admin(address)).unwrap_or_default()
+}
+
+/// Announces the running node and its addresses, in the log and in files.
+fn announce(
+    configuration: &Configuration,
+    handle: &NodeHandle,
+    endpoints: &Addresses,
+    Prepared { storage, client, .. }: &Prepared,
+) -> Result<(), ServerError> {
+    let identity = handle.identity();
+    let data_dir = &configuration.settings.data_dir;
+    let admin = registered_admin(configuration, endpoints);
+    let native = endpoints.native.map(|address| address.to_string()).unwrap_or_default();
+    let begin = |client| {
+        ProfileWriter::begin(Arc::clone(storage), data_dir, client, handle, native.clone(), admin.clone())
+    };
+    let profile = client.as_ref().map(begin).transpose()?;
+    let addresses = notices::write_addresses(storage.as_ref(), configuration, endpoints)?;
+    tracing::info!(
+        node = %identity.node,
+        cluster = %identity.cluster,
+        boot_epoch = %identity.boot_epoch,
+        %native,
+        kafka = %endpoints.kafka,
+        peers = %endpoints.peers,
+        %admin,
+        data_dir = %data_dir.display(),
+        addresses = %addresses.display(),
+        client_profile = %profile.as_ref().map(|profile| profile.path().display().to_string()).unwrap_or_default(),
+        version = env!("CARGO_PKG_VERSION"),
+        "tidelogd runs"
+    );
+    if let Some(profile) = profile {
+        tokio::spawn(profile.keep(handle.watch_catalogue()).boxed());
+    }
+    Ok(())
+}
+
+fn node_config(
+    configuration: &Configuration,
+    memory: MemoryLimit,
+    prepared: &Prepared,
+    endpoints: &Addresses,
+    metrics: Arc<NodeMetrics>,
+    fatal: Fatal,
+) -> Result<NodeConfig, ServerError> {
+    let settings = &configuration.settings;
+    let node = NodeId(settings.node);
+    let advertised = |address| configuration.advertised(address).to_string();
+    Ok(NodeConfig {
+        data_dir: settings.data_dir.clone(),
+        raft_dir: settings.raft_dir.clone(),
+        storage: Arc::clone(&prepared.storage),
+        cluster: prepared.credentials.cluster(),
+        node,
+        start: prepared.start.clone(),
+        listen: endpoints.peers,
+        peers: settings
+            .peers
+            .iter()
+            .filter(|(other, _)| **other != node)
+            .map(|(other, at)| (*other, at.clone()))
+            .collect(),
+        // A cluster of one opens this port, too, so that other nodes can join.
+        credentials: Some(prepared.credentials.clone()),
+        incarnation: Incarnation(super::random()?),
+        data_groups: u32::try_from(settings.data_groups).unwrap_or(u32::MAX),
+        addresses: runtime::Addresses {
+            native: endpoints.native.map(advertised).unwrap_or_default(),
+            kafka: (!endpoints.kafka.is_empty())
+                .then(|| configuration.advertised_kafka(&endpoints.kafka).to_string()),
+            admin: registered_admin(configuration, endpoints),
+            peer: advertised(endpoints.peers),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            zone: settings.zone.clone(),
+            zones: settings.zones.clone(),
+        },
+        tuning: limits::tuning(settings, memory),
+        session: random_u64()?,
+        seed: random_u64()?,
+        clock: Arc::new(SystemClock::default()),
+        executor: Arc::new(TokioExecutor::current()),
+        open_raft_log: open_engine_log,
+        observer: None,
+        connector: None,
+        metrics,
+        archive: archive(settings)?,
+        encryption: Encryption {
+            master_keys: prepared.master_keys.clone(),
+            required: settings.encryption_required,
+            ..Encryption::default()
+        },
+        fatal,
+    })
+}
+
+fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
+    let Some(url) = &settings.archive_url else { return Ok(None) };
+    Ok(Some(ArchiveConfig {
+        url: url.clone(),
+        objects: remote::open_for_node(url, &settings.data_dir)?,
+        segment_age: Duration::from_secs(settings.archive_segment_minutes.saturating_mul(60)),
+        bytes_per_second: settings.archive_bandwidth,
+        pause: ARCHIVE_PAUSE,
+        cache_bytes: settings.archive_cache,
+        drill_every: Some(Duration::from_secs(settings.archive_drill_hours.saturating_mul(3600)))
+            .filter(|every| !every.is_zero()),
+        when_disk_full: settings.archive_when_disk_full,
+    }))
+}
+
+/// Returns a random number of 64 bits.
+fn random_u64() -> Result<u64, ServerError> {
+    Ok(u64::try_from(super::random()? & u128::from(u64::MAX)).unwrap_or(0))
+}
