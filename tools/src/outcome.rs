@@ -1,9 +1,6 @@
-//! The `outcome` of a failed command that changes something, for programs.
+//! Which commands change something. If such a command fails, it reports an `outcome` for programs.
 //!
-//! It describes the step that the error names. Steps that were complete before remain.
-
-use tidelog_client::Outcome;
-use tidelog_operations::OperationError;
+//! Not here: the outcome of each error, which its row in `crate::error` names.
 
 use crate::arguments::{Channel, Command};
 use crate::commands::access::acl::Permission;
@@ -14,7 +11,6 @@ use crate::commands::cursor::Cursor;
 use crate::commands::group::Group;
 use crate::commands::keys::Keys;
 use crate::commands::transaction::Transaction;
-use crate::error::CliError;
 
 impl Command {
     /// Whether the name of the cluster follows the result. A change of that name says it by itself.
@@ -68,188 +64,6 @@ impl Command {
             | Self::Token(_)
             | Self::Completions { .. } => false,
         }
-    }
-}
-
-impl CliError {
-    /// The outcome of the step that failed.
-    #[expect(clippy::too_many_lines, reason = "one line for each error, so that a new one must be decided")]
-    pub(crate) fn outcome(&self) -> Outcome {
-        match self {
-            Self::Client(error) => error.outcome(),
-            Self::Operation(error) => outcome_of(error),
-            Self::NotCommitted { source, .. } => source.outcome(),
-            // The cluster continues with the change.
-            Self::NotSettled { .. } | Self::ResultUnwritten { .. } => Outcome::Committed,
-            // These records count as removed now, so a repetition would succeed without them.
-            Self::RecordsGone { .. } => Outcome::Committed,
-            Self::NotBalanced { .. } => Outcome::NotCommitted,
-            Self::QueuesUnfinished { outcome, .. } => *outcome,
-            // A new node may have joined before its process or files caused the error.
-            Self::File { .. }
-            | Self::Layout { .. }
-            | Self::NodeEnded { .. }
-            | Self::NotReady { .. }
-            | Self::StillRunning { .. }
-            | Self::NodeStillRuns { .. }
-            | Self::Process { .. }
-            | Self::Spawn { .. }
-            | Self::Runtime { .. }
-            | Self::Interrupted
-            | Self::JobsUnconfirmed { .. }
-            | Self::ReaderGone
-            | Self::Archive(_)
-            | Self::PartlyImported { .. }
-            | Self::Incomplete { .. }
-            | Self::PurgeHeld { .. }
-            | Self::MirrorJobBehind { .. }
-            | Self::MirrorJobFailed { .. }
-            | Self::MirrorDiffers { .. }
-            | Self::RecordsMissing { .. }
-            | Self::RoundsFailed { .. }
-            | Self::TopicRemains { .. }
-            | Self::Recover(_)
-            | Self::Offline(_)
-            | Self::Repair(_)
-            | Self::Tls(_) => Outcome::Unknown,
-            Self::NoProfile
-            | Self::OwnNode { .. }
-            | Self::NoServer { .. }
-            | Self::BadHosts { .. }
-            | Self::InitExists { .. }
-            | Self::BadBundle { .. }
-            | Self::WrongMachine { .. }
-            | Self::MachineTaken { .. }
-            | Self::NoPackage { .. }
-            | Self::NoSuchProfile { .. }
-            | Self::ProfileName { .. }
-            | Self::NoHome
-            | Self::Key(_)
-            | Self::KeySource(_)
-            | Self::KeysUnknown { .. }
-            | Self::KeysChanging
-            | Self::NoMasterKey { .. }
-            | Self::MasterKeyInUse { .. }
-            | Self::StoreUnusable { .. }
-            | Self::ShapeMismatch { .. }
-            | Self::NoPorts { .. }
-            | Self::PortsTaken { .. }
-            | Self::CopyOfRunning { .. }
-            | Self::InMemory { .. }
-            | Self::BrokersUnusable { .. }
-            | Self::ClientProperties { .. }
-            | Self::DirectoryBusy { .. }
-            | Self::NoCluster { .. }
-            | Self::NotLocal { .. }
-            | Self::ForeignFile { .. }
-            | Self::TwoClusters { .. }
-            | Self::ClusterStopped { .. }
-            | Self::NoNode { .. }
-            | Self::AuthorityExists { .. }
-            | Self::StepNotSafe { .. }
-            | Self::WrongStep { .. }
-            | Self::NotRevoked { .. }
-            | Self::CannotRevoke { .. }
-            | Self::CertificatesUnknown { .. }
-            | Self::Input(_)
-            | Self::Stalled { .. }
-            | Self::NoStream
-            | Self::NoLeader { .. }
-            | Self::GuaranteeBroken { .. }
-            | Self::NoReplica { .. }
-            | Self::Damaged { .. }
-            | Self::LogsDiffer { .. }
-            | Self::DamagedReplicas { .. }
-            | Self::UnrecordedProcess { .. }
-            | Self::LostNodeExists { .. }
-            | Self::LongerLogElsewhere { .. }
-            | Self::NodesNotCompared { .. }
-            | Self::NotCompared { .. }
-            | Self::ReplicasNotCompared { .. }
-            | Self::NotFullyVerified { .. }
-            | Self::NotRepaired { .. }
-            | Self::MembersUnknown { .. }
-            | Self::UnsafeChange { .. }
-            | Self::RemovalCancelled { .. }
-            | Self::AlreadyRemoved { .. }
-            | Self::RemoteMember { .. }
-            | Self::NoTransferTarget { .. }
-            | Self::NotCreated { .. }
-            | Self::NoCursor { .. }
-            | Self::JobNotStarted { .. }
-            | Self::NoShareGroup { .. }
-            | Self::NoDeadLetter { .. }
-            | Self::NoQueue { .. }
-            | Self::NoTransactionalId { .. }
-            | Self::NothingOpen { .. }
-            | Self::NotHealthy { .. }
-            | Self::HealthUnknown { .. }
-            | Self::NotServed { .. }
-            | Self::PartitionsUnread { .. }
-            | Self::SearchStopped { .. }
-            | Self::SearchIncomplete { .. }
-            | Self::RecordsHeld { .. }
-            | Self::WrongToken { .. }
-            | Self::GroupsMissing
-            | Self::ClientsMissing { .. }
-            | Self::Password { .. }
-            | Self::NoUser { .. }
-            | Self::Token(_)
-            | Self::TokenFile
-            | Self::NoRule { .. }
-            | Self::NoQuota { .. }
-            | Self::UnknownCode { .. }
-            | Self::FlagsConflict { .. }
-            | Self::PurgeNotBegun { .. }
-            | Self::MirrorBlocked { .. }
-            | Self::MirrorIncomplete { .. }
-            | Self::NotPromoted { .. }
-            | Self::BadArchive { .. }
-            | Self::Checkpoint(_)
-            | Self::WhichCluster { .. }
-            | Self::NoArchive
-            | Self::NotConfirmed { .. } => Outcome::NotCommitted,
-        }
-    }
-}
-
-fn outcome_of(error: &OperationError) -> Outcome {
-    use OperationError as Error;
-    match error {
-        Error::Request(error) if error.may_have_committed() => Outcome::Unknown,
-        // The records were appended, and some replicas are behind.
-        Error::NotCaughtUp { .. } => Outcome::Committed,
-        Error::PromotionUnfinished { .. } | Error::KeysUnfinished { .. } => Outcome::Committed,
-        // The name is taken or invalid. A node sends only a text, but the code in a message never changes.
-        Error::NotBackedUp { why } if why.split(' ').next() == Some("E1255") => Outcome::NotCommitted,
-        Error::NotRemoved { .. }
-        | Error::NoResult
-        | Error::Archive(_)
-        | Error::Offline(_)
-        | Error::NotBackedUp { .. }
-        | Error::NoBarrier { .. }
-        | Error::PartlyRestored { .. } => Outcome::Unknown,
-        Error::Request(_)
-        | Error::Checkpoint(_)
-        | Error::UnknownChannel { .. }
-        | Error::UnknownPartition { .. }
-        | Error::SourceMismatch { .. }
-        | Error::BadSource { .. }
-        | Error::NoGroup { .. }
-        | Error::NotArchived { .. }
-        | Error::SeveralArchived { .. }
-        | Error::BeyondUntil { .. }
-        | Error::OneNewName { .. }
-        | Error::OlderRecords { .. }
-        | Error::OtherPartitions { .. }
-        | Error::WithoutDelays { .. }
-        | Error::QueueAhead { .. }
-        | Error::QueueLacksLetters { .. }
-        | Error::NoBackup { .. }
-        | Error::NotEncrypting { .. }
-        | Error::Key(_)
-        | Error::KeysUnchecked { .. }
-        | Error::RevokedInBackup { .. } => Outcome::NotCommitted,
     }
 }
 

@@ -13,6 +13,7 @@ use std::io::{self, Write as _};
 use serde::Serialize;
 use serde_json::Value;
 use tidelog_client::Outcome;
+use tidelog_wire::codes::Code;
 
 use crate::error::CliError;
 
@@ -28,6 +29,9 @@ pub(crate) struct Output {
 #[derive(Debug, Serialize)]
 pub(crate) struct Failure {
     pub(crate) error: String,
+    /// The code that `error` begins with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<Code>,
     /// Only for commands that change something: `committed`, `not_committed` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
@@ -36,7 +40,7 @@ pub(crate) struct Failure {
 impl Failure {
     /// The failure of a request that changes something.
     pub(crate) fn new(error: &dyn Display, outcome: Outcome) -> Self {
-        Self { error: error.to_string(), outcome: Some(outcome.name()) }
+        Self { error: error.to_string(), code: Code::of(error), outcome: Some(outcome.name()) }
     }
 }
 
@@ -102,7 +106,7 @@ impl Output {
     pub(crate) fn fail(&self, error: &CliError) {
         if self.json && !self.answered.get() {
             let outcome = self.changes.then(|| error.outcome().name());
-            self.line(&to_json(&Failure { error: error.to_string(), outcome }));
+            self.line(&to_json(&Failure { error: error.to_string(), code: Code::of(error), outcome }));
         }
         drop(writeln!(io::stderr(), "error: {error}"));
     }

@@ -321,7 +321,7 @@ impl BrokerError {
     #[must_use]
     pub fn reply(&self) -> ErrorReply {
         let (code, retry) = self.summary();
-        ErrorReply { code, message: self.to_string(), retry }
+        ErrorReply::new(code, self, retry)
     }
 
     fn summary(&self) -> (ErrorCode, Retry) {
@@ -518,7 +518,7 @@ impl From<KeysError> for BrokerError {
             | KeysError::NodeNeedsKey { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             KeysError::Refused(refusal) => return refusal.into(),
         };
-        Self::Forwarded(ErrorReply { code, message: error.to_string(), retry })
+        Self::Forwarded(ErrorReply::new(code, &error, retry))
     }
 }
 
@@ -528,7 +528,7 @@ impl From<MirrorRefusal> for BrokerError {
             MirrorRefusal::Stale { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
             _ => (ErrorCode::InvalidRequest, Retry::Never),
         };
-        Self::Mirror(ErrorReply { code, message: refusal.to_string(), retry })
+        Self::Mirror(ErrorReply::new(code, &refusal, retry))
     }
 }
 

@@ -15,6 +15,7 @@ use tidelog_messages::protocol::{
 use tidelog_state::channels::Channel;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX};
 use tidelog_state::mirrors::{CopyNote, Halt, Link, LogMode, LogsCommand, Mirror, MirrorChange};
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::Mirrors;
@@ -147,7 +148,7 @@ fn of_log(
     let (state, problem) = if let Some(Halt { code, message }) = &marks.halt {
         let cause = MirrorProblem::of(message).message;
         let message = format!("{}: {cause}", place(&channel.name, log.partition));
-        (CopyState::Halted, Some(MirrorProblem { code: format!("E{code}"), message }))
+        (CopyState::Halted, Some(MirrorProblem { code: Some(Code::new(*code)), message }))
     } else if marks.unproven.is_some() {
         (
             CopyState::Unproven,

@@ -103,7 +103,7 @@ pub(crate) fn place(channel: &str, partition: Partition) -> String {
 
 /// The reply to a request that has changed nothing, and would fail again.
 pub(crate) fn refused(error: impl Display) -> ErrorReply {
-    ErrorReply { code: ErrorCode::InvalidRequest, message: error.to_string(), retry: Retry::Never }
+    ErrorReply::new(ErrorCode::InvalidRequest, &error, Retry::Never)
 }
 
 impl From<MirrorError> for MirrorProblem {
@@ -115,11 +115,7 @@ impl From<MirrorError> for MirrorProblem {
 impl From<MirrorError> for ErrorReply {
     fn from(error: MirrorError) -> Self {
         if matches!(error, MirrorError::NotReported { .. } | MirrorError::NotRetried { .. }) {
-            return Self {
-                code: ErrorCode::NotReady,
-                message: error.to_string(),
-                retry: Retry::Here { after_ms: 200 },
-            };
+            return Self::new(ErrorCode::NotReady, &error, Retry::Here { after_ms: 200 });
         }
         refused(error)
     }

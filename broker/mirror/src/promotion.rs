@@ -160,7 +160,7 @@ impl<'a> Selection<'a> {
         let mut status =
             survey.status(self.name, catalogue.mirror(self.name).unwrap_or(self.mirror), self.topics);
         // From the catalogue, so that also a failover and a repeated request name them.
-        status.problems.retain(|problem| problem.code != Problem::FENCE);
+        status.problems.retain(|problem| problem.code != Some(Problem::FENCE));
         status
             .problems
             .extend(sync::rules::fences_of(catalogue, self.name).into_iter().map(MirrorProblem::of));
@@ -176,8 +176,9 @@ impl<'a> Selection<'a> {
         status.channels.retain(|shown| shown.promotion.is_some() || chosen.contains(&shown.generation));
         // The clients arrive now, and a promoted mirror no longer says what it has left out.
         let known = crate::status::newest(&self.copies.syncs, self.name).problems.into_iter();
-        status.problems.retain(|problem| problem.code == Problem::FENCE);
-        status.problems.extend(known.filter(|problem| Problem::LEFT_OUT.contains(&problem.code.as_str())));
+        status.problems.retain(|problem| problem.code == Some(Problem::FENCE));
+        let is_left_out = |code| Problem::LEFT_OUT.contains(&code);
+        status.problems.extend(known.filter(|problem| problem.code.is_some_and(is_left_out)));
         Ok(MirrorAnswer::Promoted(status))
     }
 

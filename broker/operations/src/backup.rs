@@ -23,8 +23,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tidelog_archive::ArchiveId;
-use tidelog_messages::protocol::{BackupProgress, BackupStep, ChannelState, MemberGroup, ShareGroupInfo};
+use tidelog_messages::protocol::{
+    BackupProgress, BackupStep, ChannelState, MemberGroup, Outcome, ShareGroupInfo,
+};
 use tidelog_state::queues::DEAD_LETTERS;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Generation, GroupId, Offset, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
 
@@ -33,6 +36,8 @@ use crate::client::AdminClient;
 use crate::concurrently::each;
 use crate::error::{OperationError, Result};
 
+/// A node refuses a name that is taken or invalid, before it stores anything.
+const UNUSABLE_NAME: Code = Code::new(1255);
 /// Groups that are saved at the same time.
 const GROUPS_AT_ONCE: usize = 64;
 /// Attempts to save the state of a barrier. Each may delay commits.
@@ -147,7 +152,7 @@ async fn with_all_queues(
         client.sleep(PAUSE).await;
     }
     let why = format!("a queue of share group {group} has had no leader for {} s", limit.as_secs());
-    Err(OperationError::NotBackedUp { why })
+    Err(OperationError::NotBackedUp { why, outcome: Outcome::Unknown })
 }
 
 /// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
@@ -228,12 +233,13 @@ async fn new_group(client: &AdminClient, groups: &[GroupId]) -> Result<Option<St
 fn unexpected(group: GroupId) -> OperationError {
     OperationError::NotBackedUp {
         why: format!("the leader of group {group} gave an answer for another step"),
+        outcome: Outcome::Unknown,
     }
 }
 
 fn stalled(group: GroupId, limit: Duration, cause: &str) -> OperationError {
     let why = format!("group {group} has made no progress for {} s: {cause}", limit.as_secs());
-    OperationError::NotBackedUp { why }
+    OperationError::NotBackedUp { why, outcome: Outcome::Unknown }
 }
 
 /// Asks leaders for their steps.
@@ -279,8 +285,10 @@ impl Asking<'_> {
                     }
                     cause = waits_for.unwrap_or_else(|| "the store is slow".to_owned());
                 }
-                Ok(Ok(BackupProgress::Failed { reason })) => {
-                    return Err(OperationError::NotBackedUp { why: reason });
+                Ok(Ok(BackupProgress::Failed { reason, code })) => {
+                    let outcome =
+                        if code == Some(UNUSABLE_NAME) { Outcome::NotCommitted } else { Outcome::Unknown };
+                    return Err(OperationError::NotBackedUp { why: reason, outcome });
                 }
                 Ok(Ok(done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }))) => {
                     self.note_progress();

@@ -9,6 +9,7 @@ pub mod address;
 pub mod batch;
 pub mod certificates;
 pub mod cluster_name;
+pub mod codes;
 pub mod fields;
 pub mod ids;
 pub mod keys;

@@ -9,12 +9,15 @@ use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorCode, ErrorReply, RequestError, Retry, TokenError, as_cause};
 use tidelog_operations::OperationError;
 use tidelog_server::SessionError;
+use tidelog_wire::codes::Code;
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) status: StatusCode,
-    /// For people. It begins with an error code.
+    /// For programs.
+    pub(crate) code: Option<Code>,
+    /// For people. It begins with the code.
     pub(crate) message: String,
     /// Whether a login, possibly as another user, would help.
     pub(crate) login_helps: bool,
@@ -25,7 +28,7 @@ pub(crate) struct Problem {
 #[schemars(rename = "Error")]
 pub(crate) struct ErrorBody<'a> {
     /// A stable code such as E2250. `tidelog explain` prints its page.
-    code: &'a str,
+    code: String,
     /// What is wrong, whether something was done, and the next step.
     error: &'a str,
 }
@@ -98,6 +101,12 @@ pub(crate) enum Refusal {
 }
 
 impl Problem {
+    /// The problem with the code and the message of `error`. A login helps if the status asks for one.
+    pub(crate) fn new(status: StatusCode, error: &dyn std::fmt::Display) -> Self {
+        let login_helps = status == StatusCode::UNAUTHORIZED;
+        Self { status, code: Code::of(error), message: error.to_string(), login_helps }
+    }
+
     /// The request breaks a rule. `reason` names the field, what was found and what is allowed.
     pub(crate) fn malformed(reason: impl Into<String>) -> Self {
         Refusal::Malformed { status: StatusCode::BAD_REQUEST, reason: reason.into() }.into()
@@ -116,11 +125,6 @@ impl Problem {
     /// Something has happened that only a bug can cause.
     pub(crate) fn bug(outcome: impl std::fmt::Display) -> Self {
         BrokerError::Unexpected { outcome: outcome.to_string() }.into()
-    }
-
-    /// The error code, such as `E2250`.
-    pub(crate) fn code(&self) -> &str {
-        self.message.split(' ').next().unwrap_or_default()
     }
 }
 
@@ -141,7 +145,7 @@ impl From<Refusal> for Problem {
             Refusal::PartlyAcknowledged { cause, .. } => cause.status,
             Refusal::TlsNeeded => StatusCode::BAD_REQUEST,
         };
-        Self { status, message: refusal.to_string(), login_helps: false }
+        Self::new(status, &refusal)
     }
 }
 
@@ -158,12 +162,12 @@ impl From<SessionError> for Problem {
             | SessionError::TooManyConnections(_) => StatusCode::TOO_MANY_REQUESTS,
             SessionError::UsersUnconfirmed | SessionError::Stopped => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self { status, message: error.to_string(), login_helps: status == StatusCode::UNAUTHORIZED }
+        Self::new(status, &error)
     }
 }
 
 impl From<ErrorReply> for Problem {
-    fn from(ErrorReply { code, message, retry }: ErrorReply) -> Self {
+    fn from(ErrorReply { code, message, retry, number }: ErrorReply) -> Self {
         let status = match code {
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             _ if retry == Retry::MayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
@@ -191,19 +195,15 @@ impl From<ErrorReply> for Problem {
             | ErrorCode::DiskFull
             | ErrorCode::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self { status, message, login_helps: status == StatusCode::FORBIDDEN }
+        Self { status, code: number, message, login_helps: status == StatusCode::FORBIDDEN }
     }
 }
 
 impl From<TokenError> for Problem {
     fn from(error: TokenError) -> Self {
         match error {
-            TokenError::Refused(message) => {
-                Self { status: StatusCode::UNAUTHORIZED, message, login_helps: true }
-            }
-            TokenError::Undecided(message) => {
-                Self { status: StatusCode::SERVICE_UNAVAILABLE, message, login_helps: false }
-            }
+            TokenError::Refused(_) => Self::new(StatusCode::UNAUTHORIZED, &error),
+            TokenError::Undecided(_) => Self::new(StatusCode::SERVICE_UNAVAILABLE, &error),
         }
     }
 }
@@ -237,7 +237,8 @@ impl From<OperationError> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let body = Json(ErrorBody { code: self.code(), error: &self.message });
+        let code = self.code.map(String::from).unwrap_or_default();
+        let body = Json(ErrorBody { code, error: &self.message });
         let mut response = (self.status, body).into_response();
         if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

@@ -31,14 +31,12 @@ impl Reply {
 
     /// The answer to a request that cannot be decoded.
     pub(super) fn undecodable(error: &ProtocolError) -> Self {
-        let (code, message) = (ErrorCode::InvalidRequest, error.to_string());
-        Self::error(ErrorReply { code, message, retry: Retry::Never })
+        Self::error(ErrorReply::new(ErrorCode::InvalidRequest, error, Retry::Never))
     }
 
     /// The answer instead of one that is too large for a frame.
     pub(super) fn unsendable(error: &ProtocolError) -> Self {
-        let (code, message) = (ErrorCode::Internal, error.to_string());
-        Self::error(ErrorReply { code, message, retry: Retry::Never })
+        Self::error(ErrorReply::new(ErrorCode::Internal, error, Retry::Never))
     }
 }
 

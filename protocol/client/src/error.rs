@@ -3,48 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tidelog_messages::protocol::{ErrorReply, ProtocolError, Request, Retry, unexpected_answer};
+pub use tidelog_messages::protocol::Outcome;
+use tidelog_messages::protocol::{ErrorReply, ProtocolError, unexpected_answer};
 use tidelog_tls::TlsError;
 use tidelog_wire::batch::BatchError;
 use tidelog_wire::ids::{ClusterId, Incarnation, LogId, NodeId, Offset};
 use tidelog_wire::records::{BuildError, RecordsError};
-
-/// Whether a failed request took effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The request took effect, or the cluster has committed it and completes it.
-    Committed,
-    /// The request did not take effect, and never will.
-    NotCommitted,
-    /// The request may have taken effect, or may still do so. Check before you repeat it.
-    Unknown,
-}
-
-impl Outcome {
-    /// The name of the outcome, for programs.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Committed => "committed",
-            Self::NotCommitted => "not_committed",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    /// Outcome of a request to which a node answered with an error.
-    #[must_use]
-    pub const fn of(reply: &ErrorReply) -> Self {
-        match reply.retry {
-            Retry::MayHaveCommitted => Self::Unknown,
-            Retry::Never | Retry::Here { .. } | Retry::Leader => Self::NotCommitted,
-        }
-    }
-
-    /// Outcome of a request that was sent, but has no valid answer.
-    pub(crate) const fn unanswered(request: &Request) -> Self {
-        if request.has_side_effects() { Self::Unknown } else { Self::NotCommitted }
-    }
-}
 
 /// Why an operation of the client failed. Cheap to clone, because all records of a batch share one
 /// error.

@@ -38,6 +38,7 @@ mod hello;
 mod keys;
 mod mirror_jobs;
 mod mirrors;
+mod outcome;
 mod queues;
 mod request;
 mod search;
@@ -96,6 +97,7 @@ pub use mirrors::{
     MirrorState, MirrorStatus, MirroredChannelStatus, NodeCopies, PlannedTopic, PromotedLog, Promotion,
     PromotionKind, RestoredCopy, SyncInfo, TailInfo, matches_pattern,
 };
+pub use outcome::Outcome;
 pub use queues::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Acquired, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,

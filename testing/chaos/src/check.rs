@@ -272,8 +272,8 @@ async fn consumer_of(
 /// Returns the first position at which two files differ. Files of different length differ at the
 /// end of the shorter one.
 fn first_difference(left: &Path, right: &Path) -> Result<Option<usize>> {
-    let read = |path: &Path| fs::read(path).map_err(failed(path, "read it"));
-    let (left, right) = (read(left)?, read(right)?);
+    let left = fs::read(left).map_err(failed(left, "read it"))?;
+    let right = fs::read(right).map_err(failed(right, "read it"))?;
     if left == right {
         return Ok(None);
     }

@@ -126,7 +126,9 @@ impl Cluster {
         files::create_folder(dir)?;
         let mut layout = Layout::make_with(dir, shape, authority)?;
         // The spare nodes keep their files, but are not in the profile.
-        (setup.founders..count).try_for_each(|node| layout.forget_node(node))?;
+        for node in setup.founders..count {
+            layout.forget_node(node)?;
+        }
         let (joined_with, preload, relays, nodes, ended) = Default::default();
         Ok(Self {
             layout,

@@ -16,7 +16,7 @@ pub(crate) type Result<T, E = ChaosError> = std::result::Result<T, E>;
 pub(crate) enum ChaosError {
     /// The files or the ports of a cluster.
     #[error(transparent)]
-    Local(#[from] CliError),
+    Local(Box<CliError>),
     #[error("{}: cannot be started: {source}; `cargo xtask chaos` builds it first", path.display())]
     Start { path: PathBuf, source: io::Error },
     #[error("the process of node {node} cannot be signalled: {source}")]
@@ -30,13 +30,25 @@ pub(crate) enum ChaosError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
-    Client(#[from] ClientError),
+    Client(Box<ClientError>),
     #[error(transparent)]
     Mount(#[from] MountError),
     #[error("the proxy between the nodes cannot listen: {0}")]
     Proxy(io::Error),
     #[error("`cc` cannot compile the library for wrong clocks: {0}; install a C compiler")]
     Compiler(io::Error),
+}
+
+impl From<CliError> for ChaosError {
+    fn from(error: CliError) -> Self {
+        Self::Local(Box::new(error))
+    }
+}
+
+impl From<ClientError> for ChaosError {
+    fn from(error: ClientError) -> Self {
+        Self::Client(Box::new(error))
+    }
 }
 
 impl ChaosError {

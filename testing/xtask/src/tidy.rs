@@ -9,7 +9,7 @@
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
 //! | `broker` | a module of the broker uses only those below it, and at most 5 files have `impl Broker` |
 //! | `locks` | the engine takes its locks and atomics from `engine/log/src/locks.rs` |
-//! | `codes` | one variant uses each error code, and the code has a page |
+//! | `codes` | one variant uses each error code, the code has a page, and the product never compares its text |
 //! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
 //! | `links` | each link into the repository has its file and its heading, and each page that the source names exists |

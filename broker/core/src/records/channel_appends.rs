@@ -301,8 +301,9 @@ fn summed_up(
     let mut open: Vec<_> = open.map(|(partition, _)| partition.to_string()).collect();
     let further = open.split_off(open.len().min(LISTED_MAX)).len();
     open.extend((further > 0).then(|| format!("and {further} more")));
-    let code = error.message.split(' ').next().unwrap_or_default();
-    let (open, cause) = (open.join(", "), format!("{} ({code})", error.code.reason()));
+    let open = open.join(", ");
+    let number = error.number.map(|number| format!(" ({number})")).unwrap_or_default();
+    let cause = format!("{}{number}", error.code.reason());
     Err(BrokerError::PartlyAppended { open, cause, has_key }.reply())
 }
 

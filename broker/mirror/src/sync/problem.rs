@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use tidelog_messages::protocol::{MIRROR_PROBLEMS_MAX, MirrorProblem, as_cause};
 use tidelog_state::cluster::events::quoted;
+use tidelog_wire::codes::Code;
 
 /// Most problems of each kind that are kept.
 const KEPT_MAX: usize = 1000;
@@ -89,9 +90,10 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// The codes for topics, settings and ACLs that this cluster lacks.
-    pub(crate) const LEFT_OUT: [&str; 5] = ["E2540", "E2541", "E2544", "E2545", "E2557"];
+    pub(crate) const LEFT_OUT: [Code; 5] =
+        [Code::new(2540), Code::new(2541), Code::new(2544), Code::new(2545), Code::new(2557)];
     /// The code of [`Problem::Fence`].
-    pub(crate) const FENCE: &str = "E2556";
+    pub(crate) const FENCE: Code = Code::new(2556);
 
     pub(crate) fn not_stored(what: impl Display, cause: impl Display) -> Self {
         Self::NotStored { what: what.to_string(), cause: as_cause(&cause.to_string()) }

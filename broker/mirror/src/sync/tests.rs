@@ -18,8 +18,9 @@ fn spec(topics: &str) -> MirrorSpec {
     MirrorSpec { topics: vec![topics.to_owned()], groups: vec!["*".to_owned()], acls: true, rate: None }
 }
 
-fn codes(problems: &[MirrorProblem]) -> Vec<&str> {
-    problems.iter().map(|problem| problem.code.as_str()).collect::<BTreeSet<_>>().into_iter().collect()
+fn codes(problems: &[MirrorProblem]) -> Vec<String> {
+    let codes: BTreeSet<_> = problems.iter().map(|problem| problem.code.unwrap()).collect();
+    codes.into_iter().map(String::from).collect()
 }
 
 /// The answer to DescribeConfigs for one resource.

@@ -173,7 +173,7 @@ impl Archived {
             loop {
                 match self.cluster.node(0).back_up(step.clone(), keep_ms, None).await.unwrap() {
                     BackupProgress::Working { .. } => {}
-                    BackupProgress::Failed { reason } => return Err(reason),
+                    BackupProgress::Failed { reason, .. } => return Err(reason),
                     done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }) => {
                         return Ok(done);
                     }

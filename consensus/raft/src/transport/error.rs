@@ -124,9 +124,9 @@ pub enum TransportError {
         "E1311 {peer} did not {action} within {limit:?}: check that it runs, and that the network allows UDP"
     )]
     Timeout { peer: Remote, action: &'static str, limit: Duration },
-    /// The peer refused this node.
+    /// The peer refused this node. `is_id_taken` if its error was [`Self::NodeIdTaken`].
     #[error("E1312 {peer} refuses this node: {reason}")]
-    Refused { peer: Remote, reason: String },
+    Refused { peer: Remote, reason: String, is_id_taken: bool },
     /// TLS refused one of the certificates.
     #[error("E1326 this node refuses {peer}: {reason}")]
     Certificate { peer: Remote, reason: String },
@@ -205,6 +205,7 @@ const REFUSED: VarInt = VarInt::from_u32(2);
 const PROTOCOL: VarInt = VarInt::from_u32(3);
 const DUPLICATE: VarInt = VarInt::from_u32(4);
 const REPLACED: VarInt = VarInt::from_u32(5);
+const ID_TAKEN: VarInt = VarInt::from_u32(6);
 
 impl TransportError {
     /// The close code for this error.
@@ -215,13 +216,13 @@ impl TransportError {
             | Self::Version { .. }
             | Self::StaleBootEpoch { .. }
             | Self::IncarnationChanged { .. }
-            | Self::NodeIdTaken { .. }
             | Self::SecondProcess { .. }
             | Self::UnknownNode { .. }
             | Self::Removed { .. }
             | Self::OtherOrigin { .. }
             | Self::OurOwnNode { .. }
             | Self::Tls(_) => REFUSED,
+            Self::NodeIdTaken { .. } => ID_TAKEN,
             Self::Duplicate { .. } => DUPLICATE,
             Self::Replaced { .. } | Self::Introduced { .. } => REPLACED,
             Self::TooLarge { .. }
@@ -242,9 +243,9 @@ impl TransportError {
         }
     }
 
-    /// Whether the peer has refused this node with [`Self::NodeIdTaken`]. Its code is stable across releases.
-    pub(super) fn says_id_is_taken(&self) -> bool {
-        matches!(self, Self::Refused { reason, .. } if reason.starts_with("E1325"))
+    /// Whether the peer has refused this node with [`Self::NodeIdTaken`].
+    pub(super) const fn says_id_is_taken(&self) -> bool {
+        matches!(self, Self::Refused { is_id_taken: true, .. })
     }
 
     /// Whether the peer broke the protocol. False for lost connections and timeouts.
@@ -257,8 +258,8 @@ impl TransportError {
         if let quinn::ConnectionError::ApplicationClosed(close) = &source {
             let reason = || String::from_utf8_lossy(&close.reason).into_owned();
             let told = |code: VarInt| close.error_code == code;
-            if told(REFUSED) || told(PROTOCOL) {
-                return Self::Refused { peer, reason: reason() };
+            if told(REFUSED) || told(PROTOCOL) || told(ID_TAKEN) {
+                return Self::Refused { peer, reason: reason(), is_id_taken: told(ID_TAKEN) };
             }
             if told(DUPLICATE) {
                 return Self::Duplicate { peer };
@@ -266,7 +267,7 @@ impl TransportError {
         }
         match refusal(&source) {
             Some(Refusal::OfPeer(reason) | Refusal::Elsewhere(reason)) => Self::Certificate { peer, reason },
-            Some(Refusal::ByPeer(reason)) => Self::Refused { peer, reason },
+            Some(Refusal::ByPeer(reason)) => Self::Refused { peer, reason, is_id_taken: false },
             None => Self::Lost { peer, source },
         }
     }

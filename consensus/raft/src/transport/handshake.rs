@@ -69,7 +69,7 @@ async fn connect(
         } else if matches!(error, quinn::ConnectError::EndpointStopping) {
             TransportError::Stopped
         } else {
-            TransportError::Refused { peer, reason: error.to_string() }
+            TransportError::Refused { peer, reason: error.to_string(), is_id_taken: false }
         }
     })?;
     let limit = shared.tuning.handshake;
@@ -208,7 +208,8 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
     let (send, mut receive) =
         connection.accept_bi().await.map_err(|source| TransportError::from_closed(peer, source))?;
     let mut bytes = [0; HELLO_LEN];
-    let no_hello = || TransportError::Refused { peer, reason: "it sent no hello".to_owned() };
+    let no_hello =
+        || TransportError::Refused { peer, reason: "it sent no hello".to_owned(), is_id_taken: false };
     receive.read_exact(&mut bytes).await.map_err(|_| no_hello())?;
     let Ok(theirs) = HelloFrame::decode(&bytes) else {
         shared.metrics.violations.inc();

@@ -117,7 +117,7 @@ pub(super) async fn within<T>(
         let message = format!(
             "E2282 the cluster did not answer within {seconds} s; nothing was changed: read the verdict in the overview"
         );
-        Err(Problem { status: StatusCode::SERVICE_UNAVAILABLE, message, login_helps: false })
+        Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &message))
     })
 }
 

@@ -93,11 +93,11 @@ pub(super) fn prose(message: &str) -> Markup {
 
 /// An error, with a link to the page of its code.
 pub(super) fn problem(problem: &Problem) -> Markup {
-    let (code, rest) = problem.message.split_once(' ').unwrap_or_default();
-    let has_code = code.strip_prefix('E').is_some_and(|number| number.parse::<u16>().is_ok());
     html! {
         p.notice.bad role="alert" {
-            @if has_code { a href={ (DOCUMENTATION) "/errors/" (code) ".md" } { (code) } " " (prose(rest)) }
+            @if let Some(code) = problem.code {
+                a href={ (DOCUMENTATION) "/errors/" (code) ".md" } { (code) } " " (prose(code.rest_of(&problem.message)))
+            }
             @else { (prose(&problem.message)) }
         }
     }

@@ -4,10 +4,14 @@ use tidelog_broker::Broker;
 use tidelog_messages::protocol::{
     Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request, UsageAnswer, UsageRequest,
 };
+use tidelog_wire::codes::Code;
 
 use super::call;
 use crate::caller::HttpCaller;
 use crate::problem::Problem;
+
+/// No mirror has the name.
+const UNKNOWN_MIRROR: Code = Code::new(1820);
 
 /// All mirrors, by name.
 pub(crate) async fn mirrors(caller: &HttpCaller) -> Result<Vec<MirrorStatus>, Problem> {
@@ -43,8 +47,7 @@ async fn ask(broker: &Broker, request: MirrorRequest) -> Result<MirrorAnswer, Pr
     match call(broker, Request::Mirror(Box::new(request))).await {
         Ok(Answer::Mirror(answer)) => Ok(*answer),
         Ok(_) => Err(Problem::unexpected()),
-        // The protocol has no variant for an unknown mirror, but the code in a message never changes.
-        Err(problem) if problem.code() == "E1820" => Err(Problem::missing("such mirror")),
+        Err(problem) if problem.code == Some(UNKNOWN_MIRROR) => Err(Problem::missing("such mirror")),
         Err(problem) => Err(problem),
     }
 }

@@ -262,7 +262,8 @@ fn plain(answer: Result<Answer, ErrorReply>) -> Option<Answers> {
 }
 
 pub(crate) fn refusal(code: ErrorCode, retry: Retry) -> ErrorReply {
-    ErrorReply { message: format!("E2199 {code:?}"), code, retry }
+    let message = format!("E2199 {code:?}");
+    ErrorReply::new(code, &message, retry)
 }
 
 impl Node {

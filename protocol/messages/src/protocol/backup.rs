@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, RaftIndex, Term};
 use tidelog_wire::keys::WrappedKey;
 
@@ -70,8 +71,8 @@ pub enum BackupProgress {
     Saved { term: Term, index: RaftIndex },
     /// The backup is complete. It has these channels, with the end of each partition.
     Complete { channels: Vec<(String, Generation, Vec<Offset>)> },
-    /// A repetition does not help. There is no new backup.
-    Failed { reason: String },
+    /// A repetition does not help. There is no new backup. `code` is that of the error in `reason`.
+    Failed { reason: String, code: Option<Code> },
 }
 
 /// What a restore or an import asks of a cluster that encrypts. Any node answers, and only to an administrator.

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use tidelog_wire::ids::{LogId, NodeId};
 
-use super::{Answer, ErrorReply, Request, Retry};
+use super::{Answer, ErrorReply, Outcome, Request, Retry};
 
 /// The answer to a request, or the reason why there is none.
 pub type PendingAnswer<'a, E> = Pin<Box<dyn Future<Output = Result<Answer, E>> + Send + 'a>>;
@@ -76,6 +76,12 @@ impl RequestError {
     pub fn may_have_committed(&self) -> bool {
         self.kind == RequestErrorKind::MayHaveCommitted
     }
+
+    /// Whether the request took effect.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        if self.may_have_committed() { Outcome::Unknown } else { Outcome::NotCommitted }
+    }
 }
 
 impl From<ErrorReply> for RequestError {
@@ -97,6 +103,8 @@ pub fn unexpected_answer(node: Option<NodeId>, what: &str) -> String {
 }
 
 /// The `message` of a failed step, for the error of an operation whose other steps may have changed something.
+///
+/// It changes only words for people. Programs learn from the [`Outcome`] whether something was done.
 #[must_use]
 pub fn as_cause(message: &str) -> String {
     message

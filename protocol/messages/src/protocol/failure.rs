@@ -1,6 +1,9 @@
 //! Errors that a node returns to a client: the cause, and whether and where to retry.
 
+use std::fmt::Display;
+
 use bincode::{Decode, Encode};
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Generation, NodeId, Offset};
 
 use crate::enum_table::enum_table;
@@ -15,9 +18,17 @@ pub struct ErrorReply {
     pub message: String,
     /// Whether and where to retry, for programs.
     pub retry: Retry,
+    /// The code that `message` begins with. It tells errors with the same `code` apart.
+    pub number: Option<Code>,
 }
 
 impl ErrorReply {
+    /// The reply with the message and the number of `error`.
+    #[must_use]
+    pub fn new(code: ErrorCode, error: &dyn Display, retry: Retry) -> Self {
+        Self { code, message: error.to_string(), retry, number: Code::of(error) }
+    }
+
     /// The leader that should get the request instead, if known.
     #[must_use]
     pub const fn leader(&self) -> Option<NodeId> {

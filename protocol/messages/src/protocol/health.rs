@@ -8,6 +8,7 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 use tidelog_wire::certificates::CertificatePurpose;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId, Term, TimestampMs};
 
 use super::answer::{DamagedRange, NodeInfo, ReplicaRole};
@@ -515,6 +516,8 @@ pub struct ReplicaReport {
     pub in_sync: Vec<NodeId>,
     /// Why it has stopped. The text begins with an error code.
     pub halted: Option<String>,
+    /// The code of that error.
+    pub halt_code: Option<Code>,
     /// Whether it has stopped because it lost entries or votes.
     pub lost_state: bool,
     /// Whether it waits for its first snapshot, and its node has no old files of the group's logs.

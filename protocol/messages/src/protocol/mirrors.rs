@@ -7,6 +7,7 @@ use std::fmt::Display;
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
 
@@ -206,7 +207,9 @@ pub fn matches_pattern(pattern: &str, name: &str) -> bool {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MirrorProblem {
     /// Its error code.
-    pub code: String,
+    #[serde(serialize_with = "text_or_empty")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
+    pub code: Option<Code>,
     /// Place, cause and next step, without the code.
     pub message: String,
 }
@@ -215,16 +218,24 @@ impl MirrorProblem {
     /// The problem of an error whose text begins with its code.
     #[must_use]
     pub fn of(error: impl Display) -> Self {
+        let code = Code::of(&error);
         let text = error.to_string();
-        let parts = text.split_once(' ').filter(|(code, _)| code.len() == 5 && code.starts_with('E'));
-        let (code, message) = parts.unwrap_or(("", &text));
-        Self { code: code.to_owned(), message: message.to_owned() }
+        let message = code.map_or(text.as_str(), |code| code.rest_of(&text));
+        Self { code, message: message.to_owned() }
     }
+}
+
+/// JSON has an empty text for a problem without a code.
+fn text_or_empty<S: serde::Serializer>(code: &Option<Code>, serializer: S) -> Result<S::Ok, S::Error> {
+    code.map(String::from).unwrap_or_default().serialize(serializer)
 }
 
 impl Display for MirrorProblem {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{} {}", self.code, self.message)
+        match self.code {
+            Some(code) => write!(out, "{code} {}", self.message),
+            None => out.write_str(&self.message),
+        }
     }
 }
 

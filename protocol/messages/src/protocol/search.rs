@@ -9,6 +9,7 @@ mod token;
 use std::ops::Range;
 
 use bincode::{Decode, Encode};
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::records::Record;
@@ -253,11 +254,13 @@ pub struct SearchGap {
     pub count: u64,
     /// The error, with its code.
     pub reason: String,
+    /// The code of that error.
+    pub code: Option<Code>,
 }
 
 impl std::fmt::Display for SearchGap {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { partition, start, end, count, reason } = self;
+        let Self { partition, start, end, count, reason, .. } = self;
         write!(
             out,
             "{count} of the offsets {start}..{end} of partition {partition} could not be searched: {reason}"

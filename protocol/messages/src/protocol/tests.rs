@@ -176,7 +176,7 @@ fn all_refusals() -> BytesMut {
     let retries = [Retry::Never, Retry::Here { after_ms: 20 }, Retry::Leader, Retry::MayHaveCommitted];
     let mut out = BytesMut::new();
     for (number, (code, retry)) in (1..).zip(codes.into_iter().zip(retries.into_iter().cycle())) {
-        let reply = ErrorReply { code, message: String::new(), retry };
+        let reply = ErrorReply::new(code, &"", retry);
         encode_answer(number, &Err(reply), 0, &mut out).unwrap();
     }
     out

@@ -26,8 +26,10 @@ impl Cluster {
     /// Gives the raft log of each node a volume of its own. Call it before the nodes start.
     pub(crate) fn add_raft_volumes(&mut self) -> Result<()> {
         self.setup.flags.push(format!("--raft-dir={RAFT_VOLUME}"));
-        let create = |node| files::create_folder(&self.layout.data_dir(node).with_file_name(RAFT_VOLUME));
-        Ok(self.setup.nodes().try_for_each(create)?)
+        for node in self.setup.nodes() {
+            files::create_folder(&self.layout.data_dir(node).with_file_name(RAFT_VOLUME))?;
+        }
+        Ok(())
     }
 
     fn volumes(&self, node: u64) -> Vec<PathBuf> {

@@ -3,6 +3,8 @@
 //! The display text of an error starts with its code: `"E0102 {path}: …"`. Such a string literal in
 //! shipped source *defines* the code. Source and documents may mention only defined codes. Tests
 //! may use other codes.
+//!
+//! Shipped source compares codes as values of the type `Code`, and never looks for one in a text.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +47,7 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
     }
     pages(tree, &defined, report);
     mentions(tree, &defined, report);
+    comparisons(tree, report);
 }
 
 /// The place that defines each code. Reports a second definition, and a code outside its crate's
@@ -106,6 +109,21 @@ fn mentions(tree: &Tree, defined: &BTreeMap<String, (String, usize)>, report: &m
         for (line, content) in numbered(text) {
             for code in codes(content).filter(|code| !defined.contains_key(code)) {
                 report.add(path, line, format!("{code} is mentioned, but no error defines it"));
+            }
+        }
+    }
+}
+
+/// Reports each string literal that is only a code. Its one use is to decide by the text of a message.
+fn comparisons(tree: &Tree, report: &mut Report) {
+    for (path, text) in tree.texts("rs").filter(|(path, _)| is_shipped(path) && !is_test(path)) {
+        for (line, content) in numbered(without_inline_tests(text)) {
+            for code in codes(content).filter(|code| content.contains(&format!("\"{code}\""))) {
+                report.add(
+                    path,
+                    line,
+                    format!("{code} is used as a text; match a variant, or compare a `Code`"),
+                );
             }
         }
     }

@@ -193,6 +193,12 @@ fn a_code_used_twice_is_found() {
 }
 
 #[test]
+fn a_comparison_with_the_text_of_a_code_is_found() {
+    let findings = with("engine/log/src/recovery/table.rs", "reason.starts_with(\"E0102\")\n");
+    assert_only(&findings, "E0102 is used as a text");
+}
+
+#[test]
 fn a_code_of_another_crate_is_found() {
     let mut tree = valid_tree();
     tree.insert("engine/records/src/x.rs", b"\"E0199 \"".to_vec());

@@ -40,7 +40,7 @@ async fn save(client: &Client, step: BackupStep) {
     for _ in 0..120 {
         match client.back_up(step.clone()).await.unwrap() {
             BackupProgress::Working { .. } => {}
-            BackupProgress::Failed { reason } => panic!("{reason}"),
+            BackupProgress::Failed { reason, .. } => panic!("{reason}"),
             BackupProgress::Saved { .. } | BackupProgress::Complete { .. } => return,
         }
     }

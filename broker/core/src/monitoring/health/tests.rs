@@ -9,6 +9,7 @@ use tidelog_state::cluster::{BalanceChange, NodeRecord, Replication};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::certificates::CertificatePurpose;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
 
 use super::*;
@@ -75,6 +76,7 @@ impl World {
                 voters,
                 in_sync,
                 halted: None,
+                halt_code: None,
                 lost_state: false,
                 is_empty: false,
             })
@@ -260,6 +262,7 @@ fn the_only_node_is_not_said_to_refuse_clients_while_its_apply_hangs() {
         voters: Vec::new(),
         in_sync: Vec::new(),
         halted: Some("E1274 this node has applied nothing".to_owned()),
+        halt_code: Some(Code::new(1274)),
         ..world.node(0).replicas[0].clone()
     };
     world.node(0).replicas = vec![hung];
@@ -282,6 +285,7 @@ fn the_only_node_is_not_said_to_refuse_clients_while_its_apply_hangs() {
 fn a_replica_that_waits_for_its_damaged_entries_needs_no_operator() {
     let mut world = World::new(None);
     world.node(2).replicas[0].halted = Some("E1298 group 0: entry 7 of the raft log is damaged".to_owned());
+    world.node(2).replicas[0].halt_code = Some(Code::new(1298));
     let findings = world.judge().0.findings;
     let halted = findings.iter().find(|finding| finding.kind == FindingKind::ReplicaHalted).unwrap();
     assert!(

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{Isolation, Scan, ScanItem, Scanned, SearchGap};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::limits::{KIB, MIB};
@@ -184,14 +185,15 @@ impl Scanner {
     fn push_gap(&mut self, offsets: &Range<Offset>, reason: String) {
         let (start, end) = (offsets.start.max(self.found.rest.start), offsets.end.min(self.found.rest.end));
         let count = end.get().saturating_sub(start.get());
+        let code = Code::of(&reason);
         match self.found.items.last_mut() {
-            Some(ScanItem::Gap(last)) if last.reason.split(' ').next() == reason.split(' ').next() => {
+            Some(ScanItem::Gap(last)) if last.code == code => {
                 (last.start, last.end, last.count) =
                     (last.start.min(start), last.end.max(end), last.count + count);
                 self.pass(offsets);
             }
             _ => {
-                let gap = SearchGap { partition: self.scan.log.partition, start, end, count, reason };
+                let gap = SearchGap { partition: self.scan.log.partition, start, end, count, reason, code };
                 self.push(offsets, ScanItem::Gap(gap));
             }
         }

@@ -37,6 +37,7 @@ use tidelog_state::cluster::events::{Topic, quoted};
 use tidelog_state::command::Command;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::logs::LogCommand;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tokio::sync::watch;
 
@@ -157,8 +158,10 @@ impl Saving {
         if let Some(result) = result {
             node.note_event(EventKind::Backup, actor, format!("backup {name} {result}"));
         }
-        shown
-            .send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed { reason: error.to_string() }));
+        shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed {
+            reason: error.to_string(),
+            code: Code::of(&error),
+        }));
     }
 
     async fn save(mut self) -> Result<BackupProgress, Setback> {

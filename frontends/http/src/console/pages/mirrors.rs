@@ -89,7 +89,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let rows = html! {
         @for (place, problem) in mirror.problems.iter().enumerate() {
             tr data-key=(place) {
-                td { @if !problem.code.is_empty() { a href={ (DOCUMENTATION) "/errors/" (problem.code) ".md" } { (problem.code) } } }
+                td { @if let Some(code) = problem.code { a href={ (DOCUMENTATION) "/errors/" (code) ".md" } { (code) } } }
                 td.prose { (prose(&problem.message)) }
             }
         }

@@ -102,7 +102,7 @@ fn unavailable(page: &SearchPage) -> Option<Problem> {
     } else {
         format!("{reason}. The records of partition {named} are missing.")
     };
-    Some(Problem { status: StatusCode::SERVICE_UNAVAILABLE, message, login_helps: false })
+    Some(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &message))
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {

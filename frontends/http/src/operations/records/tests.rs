@@ -118,5 +118,5 @@ async fn an_empty_page_needs_the_permission_to_read_too() {
     let ann = broker.serve_as(Principal::User("ann".to_owned()));
 
     let refused = read_page(&ann, log, query(PageFrom::Newest, 5, None)).await.unwrap_err();
-    assert_eq!(refused.code(), "E2270");
+    assert_eq!(refused.code.unwrap().to_string(), "E2270");
 }

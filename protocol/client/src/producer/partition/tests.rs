@@ -97,7 +97,7 @@ async fn a_timeout_names_the_last_refusal() {
         let (mut task, _answer, delivery) = in_flight(&cluster).await;
         (task.flights[0].deadline, task.flights[0].uncertain) = (Instant::now(), is_uncertain);
         let retry = Retry::Here { after_ms: 1_000 };
-        let reply = ErrorReply { code: ErrorCode::DiskFull, message: message.to_owned(), retry };
+        let reply = ErrorReply::new(ErrorCode::DiskFull, &message, retry);
 
         task.answered(Ok(Ok(AnswerFrame { correlation: 1, answer: Err(reply), payload: Bytes::new() })))
             .await;

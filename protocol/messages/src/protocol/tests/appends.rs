@@ -17,7 +17,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     vec![Ok(Answer::Appended(vec![
         Ok(AppendedPart::Stored { base_offset: Offset(5), duplicate: true }),
         Ok(AppendedPart::Reserved { partitions: 3 }),
-        Err(ErrorReply { code: ErrorCode::KeyReused, message: "E2180".to_owned(), retry: Retry::Never }),
+        Err(ErrorReply::new(ErrorCode::KeyReused, &"E2180", Retry::Never)),
     ]))]
 }
 

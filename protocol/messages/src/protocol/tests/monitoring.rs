@@ -2,6 +2,7 @@
 //! bytes of their own. Most samples of an enum are its last variant, whose number changes with any insertion.
 
 use tidelog_wire::certificates::CertificatePurpose;
+use tidelog_wire::codes::Code;
 
 use super::super::usage::{CoordinatedGroups, ReadPosition, ReplicaSize, Traffic, Unread};
 use super::*;
@@ -104,6 +105,7 @@ fn report() -> NodeReport {
             voters: vec![NodeId(0), NodeId(1)],
             in_sync: vec![NodeId(1)],
             halted: Some("E1271".to_owned()),
+            halt_code: Some(Code::new(1271)),
             lost_state: true,
             is_empty: true,
         }],

@@ -131,7 +131,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::CheckedLetters(GAPS, vec![true, false]),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
-        .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));
+        .map(|code| Err(ErrorReply::new(code, &"", Retry::Never)));
     all.into_iter().map(Answer::Queues).chain(usage().map(Answer::Usage)).map(Ok).chain(errors).collect()
 }
 

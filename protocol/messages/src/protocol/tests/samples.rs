@@ -1,5 +1,7 @@
 //! One message of each kind, with every field set.
 
+use tidelog_wire::codes::Code;
+
 use super::*;
 
 pub(super) fn requests() -> Vec<Request> {
@@ -212,11 +214,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         Ok(Answer::TransferStarted),
         Ok(Answer::ChannelsCreated(vec![
             Ok(CreatedChannel { generation: Generation(3), uuid: ChannelUuid(9) }),
-            Err(ErrorReply {
-                code: ErrorCode::ChannelExists,
-                message: "E2116".to_owned(),
-                retry: Retry::Never,
-            }),
+            Err(ErrorReply::new(ErrorCode::ChannelExists, &"E2116", Retry::Never)),
         ])),
         Ok(cluster()),
         Ok(Answer::Done),
@@ -243,16 +241,16 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
             can_change: true,
             is_enforced: true,
         }])),
-        Err(ErrorReply {
-            code: ErrorCode::NotLeader { leader: Some(NodeId(2)) },
-            message: "E2101 log 3/1: node 2 leads".to_owned(),
-            retry: Retry::Leader,
-        }),
-        Err(ErrorReply {
-            code: ErrorCode::OffsetOutOfRange { asked: Offset(99), start: Offset(0), end: Offset(10) },
-            message: "E2102".to_owned(),
-            retry: Retry::Never,
-        }),
+        Err(ErrorReply::new(
+            ErrorCode::NotLeader { leader: Some(NodeId(2)) },
+            &"E2101 log 3/1: node 2 leads",
+            Retry::Leader,
+        )),
+        Err(ErrorReply::new(
+            ErrorCode::OffsetOutOfRange { asked: Offset(99), start: Offset(0), end: Offset(10) },
+            &"E2102",
+            Retry::Never,
+        )),
     ];
     answers.extend(consumers::samples::answers().into_iter().chain(access::samples::answers()).map(Ok));
     answers.extend(backup_answers());
@@ -272,6 +270,9 @@ fn backup_answers() -> Vec<Result<Answer, ErrorReply>> {
         Ok(Answer::Backup(BackupProgress::Complete {
             channels: vec![("orders".to_owned(), Generation(3), vec![Offset(7)])],
         })),
-        Ok(Answer::Backup(BackupProgress::Failed { reason: "E1255".to_owned() })),
+        Ok(Answer::Backup(BackupProgress::Failed {
+            reason: "E1255".to_owned(),
+            code: Some(Code::new(1255)),
+        })),
     ]
 }

@@ -1,5 +1,6 @@
 //! The messages and tokens of searches.
 
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Generation, Incarnation, Offset, Partition, TimestampMs};
 
 use super::{LOG, frames};
@@ -68,7 +69,8 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         key: Some(Decoded::Failed { message: "m".to_owned() }),
         value: Some(Decoded::Json { schema: "s".to_owned(), json: "1".to_owned() }),
     };
-    let gap = SearchGap { partition, start, end, count: 2, reason: "r".to_owned() };
+    let gap =
+        SearchGap { partition, start, end, count: 2, reason: "r".to_owned(), code: Some(Code::new(2179)) };
     let page = SearchPage {
         records: vec![found.clone()],
         gaps: vec![gap.clone()],

@@ -181,7 +181,7 @@ fn a_backup_without_the_child_is_not_completed() {
         };
         let ended = take(GroupId::META, vec![(PARENT, term, index)]).await;
         assert!(
-            matches!(&ended, BackupProgress::Failed { reason } if reason.starts_with("E1279")),
+            matches!(&ended, BackupProgress::Failed { reason, .. } if reason.starts_with("E1279")),
             "{ended:?}"
         );
     });

@@ -6,6 +6,7 @@ use tidelog_messages::protocol::{
     Finding, FindingKind, GroupHealth, GroupState, Level, NextStep, NodeReport, Presence, ReplicaReport,
 };
 use tidelog_node::runtime::OtherDirectory;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 
 use super::draft::{LISTED_MAX, counted, finding, named, person, wait};
@@ -203,14 +204,19 @@ fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
     }
 }
 
+/// The node has applied nothing for a long time.
+const APPLY_HANGS: Code = Code::new(1274);
+/// Entries of the raft log are damaged.
+const AWAITS_REPAIR: Code = Code::new(1298);
+
 /// Such a replica still votes, and continues by itself.
 fn apply_hangs(replica: &ReplicaReport) -> bool {
-    replica.halted.as_ref().is_some_and(|reason| reason.starts_with("E1274"))
+    replica.halt_code == Some(APPLY_HANGS)
 }
 
 /// Such a replica continues as soon as another node supplies its damaged entries.
 fn awaits_repair(replica: &ReplicaReport) -> bool {
-    replica.halted.as_ref().is_some_and(|reason| reason.starts_with("E1298"))
+    replica.halt_code == Some(AWAITS_REPAIR)
 }
 
 fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
