@@ -10,7 +10,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::ReadError;
 use tidelog_messages::access::{Operation, Principal, ResourceKind};
-use tidelog_messages::protocol::{ErrorCode, ErrorReply, Retry};
+use tidelog_messages::protocol::{ErrorCode, ErrorReply, Retry, UnexpectedAnswer};
 use tidelog_node::keys::KeysError;
 use tidelog_state::keys::KeyRefusal;
 use tidelog_state::mirrors::MirrorRefusal;
@@ -529,6 +529,13 @@ impl From<MirrorRefusal> for BrokerError {
             _ => (ErrorCode::InvalidRequest, Retry::Never),
         };
         Self::Mirror(ErrorReply::new(code, &refusal, retry))
+    }
+}
+
+/// The error omits the answer, because that may have records.
+impl From<UnexpectedAnswer> for BrokerError {
+    fn from(_: UnexpectedAnswer) -> Self {
+        Self::Unexpected { outcome: "an answer of another kind".to_owned() }
     }
 }
 

@@ -14,6 +14,8 @@
 //!
 //! Not here: which feature answers a request (`crate::requests`). Features call this module, so it knows none of them.
 
+mod typed;
+
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

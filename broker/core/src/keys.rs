@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tidelog_engine::encryption::{KeyError, MasterKeys};
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{Answer, EventKind, KeyAnswer, KeyProblems, KeyRequest, Request};
+use tidelog_messages::protocol::{EventKind, KeyAnswer, KeyProblems, KeyRequest, typed};
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
@@ -141,10 +141,10 @@ impl Keys<'_> {
         if handle.archive_url().is_some() {
             return Ok(None);
         }
-        let answers = Box::pin(self.shared.forwarding.own().call_all(Request::Archive, REPORTS_MAX)).await;
+        let answers = Box::pin(self.shared.forwarding.own().ask_all(typed::archive(), REPORTS_MAX)).await;
         let (catalogue, mut silent) = (handle.catalogue(), None);
         for (node, _) in catalogue.members().filter(|(_, member)| member.state != NodeState::Removed) {
-            let Some((_, Answer::Archive(info))) = answers.iter().find(|(other, _)| *other == node) else {
+            let Some((_, info)) = answers.iter().find(|(other, _)| *other == node) else {
                 silent = Some(node);
                 continue;
             };

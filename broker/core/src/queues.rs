@@ -57,13 +57,14 @@ mod workers;
 
 use std::sync::Arc;
 
-use tidelog_messages::protocol::{Cluster, ErrorReply};
+use tidelog_messages::protocol::{Cluster, ErrorReply, TypedRequest};
 use tidelog_node::runtime::{NodeHandle, Pace};
 use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::GroupId;
 
 use crate::channels::{self, Channels};
 use crate::context::Context;
+use crate::error::BrokerError;
 use crate::groups::ConsumerGroups;
 use crate::records::{self, Records};
 pub use gateway::{LockedJob, QueueGateway};
@@ -112,6 +113,12 @@ impl Shared {
     /// For the node itself, which may do everything.
     fn own(self: &Arc<Self>) -> WorkQueues<'_> {
         self.serve(&self.own)
+    }
+
+    /// Sends a request of the node itself to the leader that must answer it.
+    async fn ask<T>(&self, request: TypedRequest<T>) -> Result<T, BrokerError> {
+        let answer = request.call(|request, payload| self.cluster.call(request, payload)).await;
+        answer.map_err(BrokerError::Forwarded)
     }
 }
 

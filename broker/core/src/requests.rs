@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_messages::protocol::{
     Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, KeyRequest, MetadataInfo,
-    MirrorRequest, NewChannel, PendingAnswer, Request, RequestError, SettingInfo,
+    MirrorRequest, NewChannel, PendingAnswer, Request, RequestError, SettingInfo, TypedRequest,
 };
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
@@ -51,6 +51,21 @@ impl Broker {
             .await
     }
 
+    /// As [`Broker::call`], and returns the content of the answer.
+    pub async fn ask<T>(&self, request: TypedRequest<T>) -> Result<T, ErrorReply> {
+        request.call(|request, payload| Box::pin(self.call(request, payload))).await
+    }
+
+    /// As [`Broker::answer`], and returns the content of the answer.
+    pub async fn ask_here<T>(&self, request: TypedRequest<T>) -> Result<T, BrokerError> {
+        request.call(|request, _| self.answer(request)).await
+    }
+
+    /// As [`Broker::call_node`], and returns the content of the answer.
+    pub async fn ask_node<T>(&self, node: NodeId, request: TypedRequest<T>) -> Result<T, ErrorReply> {
+        self.forwarder().ask_node(node, request).await
+    }
+
     /// Appends records to a channel, whichever nodes lead its partitions. On success a majority has stored all of them.
     /// They count for the client's quota on this node.
     ///
@@ -84,8 +99,8 @@ impl Broker {
 
     /// Lets this node and all connected members answer a request at the same time. Returns the answers that came
     /// `within` this time, ordered by node. Errors are left out.
-    pub async fn call_all(&self, request: Request, within: Duration) -> Vec<(NodeId, Answer)> {
-        self.forwarder().call_all(request, within).await
+    pub async fn ask_all<T>(&self, request: TypedRequest<T>, within: Duration) -> Vec<(NodeId, T)> {
+        self.forwarder().ask_all(request, within).await
     }
 
     /// Begins to remove `node`: the cluster moves all its replicas away. Returns once that is committed.

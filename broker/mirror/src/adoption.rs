@@ -15,8 +15,8 @@ use futures_util::future::join_all;
 use tidelog_broker::{Isolation, NoBudget, current_group};
 use tidelog_messages::kafka::{ApiKey, ErrorCode};
 use tidelog_messages::protocol::{
-    Answer, ErrorReply, FetchRequest, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorRequest,
-    MirrorSpec, Request,
+    ErrorReply, FetchRequest, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorSpec, TypedRequest,
+    typed,
 };
 use tidelog_state::channels::Channel;
 use tidelog_state::mirrors::{AdoptedChannel, LogMode};
@@ -66,10 +66,8 @@ pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) 
         candidates.iter().flat_map(|(channel, _)| channel.logs()).map(|(log, _)| log).collect();
     let mut differences = BTreeMap::new();
     for logs in logs.chunks(LOGS_PER_STEP) {
-        let (name, cluster_id) = (client.name().to_owned(), source.cluster_id.clone());
-        differences.extend(
-            ask_leaders(mirrors, MirrorRequest::Compare { name, cluster_id, logs: logs.to_vec() }).await?,
-        );
+        let request = typed::compare_with_source(client.name(), &source.cluster_id, logs.to_vec());
+        differences.extend(ask_leaders(mirrors, request).await?);
     }
     let mut found = Found::default();
     for (channel, topic) in candidates {
@@ -93,18 +91,14 @@ pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) 
 
 async fn ask_leaders(
     mirrors: &Mirrors,
-    request: MirrorRequest,
+    request: TypedRequest<Vec<(LogId, Option<String>)>>,
 ) -> Result<Vec<(LogId, Option<String>)>, ErrorReply> {
     let (mut calls, mut all) = (Vec::new(), Vec::new());
     for node in mirrors.broker.connected() {
-        calls.push(mirrors.broker.call_node(node, Request::Mirror(Box::new(request.clone()))));
+        calls.push(mirrors.broker.ask_node(node, request.clone()));
     }
     for answer in join_all(calls).await {
-        if let Answer::Mirror(answer) = answer?
-            && let MirrorAnswer::Compared(differences) = *answer
-        {
-            all.extend(differences);
-        }
+        all.extend(answer?);
     }
     Ok(all)
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_broker::{BrokerError, ProposeError, current_group, log_barrier, read_barrier};
 use tidelog_messages::protocol::{
-    Answer, CopyInfo, CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorRequest,
-    MirrorState, NodeCopies, Request, RestoredCopy, SyncInfo,
+    CopyInfo, CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorProblem, MirrorState,
+    NodeCopies, RestoredCopy, SyncInfo, typed,
 };
 use tidelog_state::channels::Channel;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX};
@@ -45,13 +45,10 @@ pub(crate) struct ClusterCopies {
 
 /// The copies of one mirror, or of all. With `confirmed`, each has all entries that were committed before the call.
 pub(crate) async fn of_cluster(mirrors: &Mirrors, name: Option<&str>, confirmed: bool) -> ClusterCopies {
-    let request =
-        Request::Mirror(Box::new(MirrorRequest::Copies { name: name.map(str::to_owned), confirmed }));
+    let request = typed::node_copies(name, confirmed);
     let within = if confirmed { ANSWER_MAX + BARRIER_MAX } else { ANSWER_MAX };
     let mut all = ClusterCopies::default();
-    for (_, answer) in Box::pin(mirrors.broker.call_all(request, within)).await {
-        let Answer::Mirror(answer) = answer else { continue };
-        let MirrorAnswer::Copies(copies) = *answer else { continue };
+    for (_, copies) in Box::pin(mirrors.broker.ask_all(request, within)).await {
         for copy in copies.logs {
             // A former leader may not know its successor yet.
             let known = all.logs.entry(copy.log).or_insert(copy);

@@ -24,7 +24,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tidelog_archive::ArchiveId;
 use tidelog_messages::protocol::{
-    BackupProgress, BackupStep, ChannelState, MemberGroup, Outcome, ShareGroupInfo,
+    BackupProgress, BackupStep, ChannelState, MemberGroup, Outcome, ShareGroupInfo, typed,
 };
 use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::codes::Code;
@@ -91,7 +91,7 @@ pub struct Taken {
 /// The backup may be incomplete. After [`OperationError::NoBarrier`], it certainly is.
 pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<Taken> {
     let Options { name, channels, keep, reads_back, timeout: limit, seed } = options;
-    let info = client.archive().await?;
+    let info = client.call(typed::archive()).await?;
     for channel in &channels {
         client.channel(channel).await?;
     }
@@ -117,7 +117,8 @@ async fn with_dead_letters(
     if channels.is_empty() {
         return Ok(channels);
     }
-    let (mut groups, mut existing) = (client.share_groups().await?, client.metadata(None).await?.channels);
+    let (mut groups, mut existing) =
+        (client.call(typed::share_groups()).await?, client.call(typed::metadata(None)).await?.channels);
     existing.retain(|channel| channel.state != ChannelState::Deleting);
     while let Some(place) =
         groups.iter().position(|group| group.channels.iter().any(|name| channels.contains(name)))
@@ -145,7 +146,7 @@ async fn with_all_queues(
 ) -> Result<Option<ShareGroupInfo>> {
     let deadline = client.now() + limit;
     while client.now() < deadline {
-        let found = client.share_group(group).await?;
+        let found = client.call(typed::share_group(group)).await?;
         if found.as_ref().is_none_or(|found| found.unknown.is_empty()) {
             return Ok(found);
         }
@@ -158,14 +159,14 @@ async fn with_all_queues(
 /// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
 async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random: Rng) -> Result<BackupStep> {
     let (mut attempts, mut unexplained) = (0, 0);
-    let mut before = asking.client.cluster().await?.groups;
+    let mut before = asking.client.call(typed::cluster()).await?.groups;
     loop {
         let tokens = Barrier { positions: random.u64(..), ends: random.u64(..) };
         let why = match save_barrier(asking, &mut step, &tokens).await? {
             Ok(saved) => return Ok(BackupStep { saved, ..step }),
             Err(why) => why,
         };
-        let after = asking.client.cluster().await?.groups;
+        let after = asking.client.call(typed::cluster()).await?.groups;
         attempts += 1;
         let members = |group: &MemberGroup| (group.wanted.clone(), group.voters.clone());
         unexplained += u32::from(before.iter().map(members).eq(after.iter().map(members)));
@@ -183,7 +184,7 @@ async fn save_barrier(
     tokens: &Barrier<u64>,
 ) -> Result<Result<Entries, String>> {
     let client = asking.client;
-    let (groups, mut noted) = (client.archive().await?.groups, None);
+    let (groups, mut noted) = (client.call(typed::archive()).await?.groups, None);
     if barrier::is_needed(client).await? {
         barrier::probe(client, &groups, asking.limit).await?;
         let began = client.now();
@@ -226,7 +227,7 @@ async fn save_barrier(
 
 /// Names a group that is in use, and not among `groups`.
 async fn new_group(client: &AdminClient, groups: &[GroupId]) -> Result<Option<String>> {
-    let new = client.archive().await?.groups.into_iter().find(|group| !groups.contains(group));
+    let new = client.call(typed::archive()).await?.groups.into_iter().find(|group| !groups.contains(group));
     Ok(new.map(|new| format!("the cluster has begun to use group {new}")))
 }
 
@@ -278,7 +279,12 @@ impl Asking<'_> {
             if left.is_zero() {
                 return Err(stalled(step.group, self.limit, &cause));
             }
-            match self.client.executor.timeout(left, self.client.back_up(step.clone(), self.keep)).await {
+            match self
+                .client
+                .executor
+                .timeout(left, self.client.call(typed::back_up(step.clone(), self.keep)))
+                .await
+            {
                 Ok(Ok(BackupProgress::Working { segments, waits_for })) => {
                     if std::mem::replace(&mut verified, segments) < segments {
                         self.note_progress();

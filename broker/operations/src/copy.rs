@@ -27,8 +27,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use tidelog_engine::segment::frame::chain_after;
-use tidelog_messages::protocol::{CopyPurpose, Request, RequestError};
+use tidelog_messages::protocol::{CopyPurpose, Request, RequestError, typed};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM, StoredBatch};
 use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
@@ -204,7 +205,9 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
         let (log, base, chain) = (target.log, step.base, step.before);
         let purpose = if target.is_restore { CopyPurpose::Restore } else { CopyPurpose::Import };
         let request = Request::Copy { log, base, chain, after, purpose };
-        Box::pin(target.client.append(&target.channel, log, request, step.batch.clone()))
+        let copied =
+            target.client.call_leader(&target.channel, log, typed::append(request, step.batch.clone()));
+        Box::pin(copied.map_ok(drop))
     };
     let mut copies: Vec<Copy<'_>> = steps.iter().map(copy).collect();
     let mut first = None;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use tidelog_engine::storage::Storage;
-use tidelog_messages::protocol::{ErrorCode, ErrorReply, OffsetSpec};
+use tidelog_messages::protocol::{ErrorCode, ErrorReply, OffsetSpec, typed};
 use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset};
 
 use crate::Progress;
@@ -120,7 +120,7 @@ pub async fn run(
     if choices.unproven.is_none() {
         source.refuse_unproven(&begins)?;
     }
-    let keys = SourceKeys::new(&source.keys(generation)?, client.master_keys().await?.as_ref())?;
+    let keys = SourceKeys::new(&source.keys(generation)?, client.call(typed::master_keys()).await?.as_ref())?;
     let catalogue = source.catalogue.as_ref();
     let template =
         Template::new(channel.clone(), catalogue, generation).writable().for_cluster(client).await?;
@@ -147,7 +147,7 @@ pub async fn run(
             copy_log(&target, &source.storage, begin, choices, progress).await?;
         let (compared, chain) = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
-        client.trim(&channel, log, start).await?;
+        client.call_leader(&channel, log, typed::trim(log, start)).await?;
         all.skipped.extend(contents.skipped);
         all.aborted += contents.aborted;
         let (offsets, lost) = (start..copied.end, all.lost_in(from));
@@ -215,10 +215,10 @@ async fn copy_log(
 /// # Errors
 /// The leader does not answer.
 pub async fn first_offset(client: &AdminClient, channel: &str, log: LogId) -> Result<Offset> {
-    let start = client.offset_at(channel, log, OffsetSpec::Earliest).await?;
+    let start = client.call_leader(channel, log, typed::offset_at(log, OffsetSpec::Earliest)).await?;
     // No record precedes the first offset, so the chain there is 0. A start inside a batch has no chain.
     let is_inside_batch = |reply: &ErrorReply| reply.code == ErrorCode::InvalidRequest;
-    match client.chain_of_leader(channel, log, start).await {
+    match client.call_leader(channel, log, typed::chain_at(log, start)).await {
         Ok(chain) => Ok(if chain == Chain::ZERO { start } else { Offset::ZERO }),
         Err(error) if error.refusal().is_some_and(is_inside_batch) => Ok(Offset::ZERO),
         Err(error) => Err(error.into()),

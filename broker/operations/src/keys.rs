@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use tidelog_messages::protocol::KeyStatus;
-use tidelog_messages::protocol::{KeyAnswer, KeyRequest, as_cause};
+use tidelog_messages::protocol::{KeyAnswer, KeyRequest, as_cause, typed};
 use tidelog_wire::keys::MasterKeyId;
 
 use crate::Progress;
@@ -60,7 +60,7 @@ pub async fn status(client: &AdminClient) -> Result<KeyStatus> {
 pub async fn sees_archive(client: &AdminClient, status: &KeyStatus) -> Result<bool> {
     let members: BTreeSet<_> = status.keys.iter().flat_map(|key| &key.nodes).copied().collect();
     for node in members {
-        if client.has_archive(node).await? {
+        if client.call_node(node, typed::archive()).await?.url.is_some() {
             return Ok(true);
         }
     }
@@ -107,7 +107,11 @@ async fn repeat(
 ) -> Result<KeyAnswer> {
     let (mut asked, mut fewest, mut advanced) = (None, None::<u64>, client.now());
     loop {
-        let why = match client.keys(asked.take(), request).await {
+        let answer = match asked.take() {
+            Some(node) => client.call_node(node, typed::keys(request)).await,
+            None => client.call(typed::keys(request)).await,
+        };
+        let why = match answer {
             Ok(KeyAnswer::Working { node, left, waits_for }) => {
                 if fewest.is_none_or(|fewest| left < fewest) {
                     match fewest.replace(left) {

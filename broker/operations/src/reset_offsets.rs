@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_messages::protocol::{
-    ConsumerRequest, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request,
+    ConsumerRequest, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request, typed,
 };
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
@@ -92,7 +92,7 @@ struct GroupBeforeReset {
 
 /// A name without a group stands for a new consumer group.
 async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
-    if let Some(group) = client.consumer_group(name).await? {
+    if let Some(group) = client.call(typed::consumer_group(name)).await? {
         let committed = group.partitions.iter().map(|partition| (partition.log, partition.committed));
         return Ok(GroupBeforeReset {
             kind: Kind::Consumer,
@@ -101,8 +101,8 @@ async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
         });
     }
     // The list comes first, so that a new consumer group needs no coordinator of share groups.
-    let is_listed = client.share_groups().await?.iter().any(|group| group.name == name);
-    let found = if is_listed { client.share_group(name).await? } else { None };
+    let is_listed = client.call(typed::share_groups()).await?.iter().any(|group| group.name == name);
+    let found = if is_listed { client.call(typed::share_group(name)).await? } else { None };
     let Some(group) = found else {
         return Ok(GroupBeforeReset { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
     };
@@ -141,7 +141,7 @@ pub async fn plan(client: &AdminClient, name: &str, reset: Reset, at_once: usize
             return Err(OperationError::NoGroup { name: name.to_owned() });
         }
         None => {
-            let channels = client.metadata(None).await?.channels.into_iter();
+            let channels = client.call(typed::metadata(None)).await?.channels.into_iter();
             let names: BTreeMap<_, _> = channels.map(|channel| (channel.generation, channel.name)).collect();
             committed.keys().filter_map(|log| Some((names.get(&log.generation)?.clone(), *log))).collect()
         }
@@ -158,7 +158,7 @@ pub async fn plan(client: &AdminClient, name: &str, reset: Reset, at_once: usize
 
 /// The offset that `to` stands for.
 async fn target(client: &AdminClient, channel: &str, log: LogId, to: ResetTo) -> Result<Offset> {
-    let at = |at| client.offset_at(channel, log, at);
+    let at = |at| client.call_leader(channel, log, typed::offset_at(log, at));
     Ok(match to {
         ResetTo::Earliest => at(OffsetSpec::Earliest).await?,
         ResetTo::Latest => at(OffsetSpec::Latest).await?,

@@ -32,6 +32,7 @@ use std::sync::atomic::AtomicU64;
 
 use tidelog_archive::{Archive, ArchiveId, BackupName};
 use tidelog_engine::storage::Storage;
+use tidelog_messages::protocol::typed;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -93,7 +94,9 @@ pub async fn check(client: &AdminClient, Options { wanted, .. }: &Options) -> Re
     if wanted.new_name.is_some() && wanted.channels.len() > 1 {
         return Err(OperationError::OneNewName { channels: wanted.channels.len() });
     }
-    Ok(client.check_administrator().await?)
+    // Only an administrator gets an answer to this request.
+    client.call(typed::salt_cluster()).await?;
+    Ok(())
 }
 
 /// Restores from `archive` into the cluster of `client`, whose archive has the name `own`. `progress` counts segments.
@@ -113,7 +116,9 @@ pub async fn run(
     let source =
         Source::open(archive.isolating(), backup.as_ref(), client.clock.wall(), &mut restored).await?;
     let existing = match archive.id() == own {
-        true => Some(client.metadata(None).await?.channels.iter().map(|known| known.generation).collect()),
+        true => Some(
+            client.call(typed::metadata(None)).await?.channels.iter().map(|known| known.generation).collect(),
+        ),
         false => None,
     };
     let mut saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;

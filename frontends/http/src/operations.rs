@@ -29,8 +29,7 @@ use bytes::Bytes;
 use tidelog_broker::Broker;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, EventKind, EventPage, EventsRequest, Health, HealthRequest, Request, Sample, UsageAnswer,
-    UsageRequest,
+    EventKind, EventPage, EventsRequest, Health, HealthRequest, Request, Sample, TypedRequest, typed,
 };
 
 pub(crate) use access::*;
@@ -60,7 +59,7 @@ pub(crate) async fn verdict(caller: &HttpCaller) -> Result<Arc<Health>, Problem>
 
 /// Acknowledges a loss, so that the verdict no longer shows it.
 pub(crate) async fn acknowledge_loss(caller: &HttpCaller, loss: u64) -> Result<(), Problem> {
-    call(&*caller.acting()?, Request::Health(HealthRequest::Acknowledge { loss })).await.map(drop)
+    change(&*caller.acting()?, Request::Health(HealthRequest::Acknowledge { loss })).await
 }
 
 /// A page of events. Without a login it names no user, unless the caller could list the users anyway.
@@ -85,14 +84,16 @@ fn may_see_users(caller: &HttpCaller) -> bool {
 
 /// Rates and latencies of the last hour, the oldest first.
 pub(crate) async fn history(caller: &HttpCaller) -> Result<Vec<Sample>, Problem> {
-    let answer = caller.viewing()?.monitoring().usage(UsageRequest::History).await?;
-    let UsageAnswer::History(samples) = answer else {
-        return Err(Problem::unexpected());
-    };
-    Ok(samples)
+    Ok(caller.viewing()?.ask_here(typed::history()).await?)
 }
 
-/// Sends a request without a payload to the node that must answer it.
-async fn call(broker: &Broker, request: Request) -> Result<Answer, Problem> {
-    Ok(Box::pin(broker.call(request, Bytes::new())).await?)
+/// Sends a request to the node that must answer it, and returns the content of its answer.
+async fn call<T>(broker: &Broker, request: TypedRequest<T>) -> Result<T, Problem> {
+    Ok(broker.ask(request).await?)
+}
+
+/// Sends a change to the node that must make it. The content of the answer does not matter.
+async fn change(broker: &Broker, request: Request) -> Result<(), Problem> {
+    Box::pin(broker.call(request, Bytes::new())).await?;
+    Ok(())
 }

@@ -10,7 +10,7 @@ use tidelog_messages::protocol::{
     AccessRequest, Answer, AnswerFrame, CHANNELS_PER_REQUEST_MAX, ChannelOptions, ClusterInfo, Commit,
     ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CopyPurpose, CreatedChannel, CursorInfo,
     DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
-    Request, Retry, SettingInfo, VerifiedPart,
+    Request, Retry, SettingInfo, TypedRequest, VerifiedPart, typed,
 };
 use tidelog_wire::ids::{
     Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
@@ -29,18 +29,6 @@ const NAME_BYTES_PER_REQUEST_MAX: usize = 32 * 1024;
 const MORE_NODES: usize = 8;
 /// Timeout for their answers.
 pub(crate) const ANOTHER_NODE: Duration = Duration::from_secs(2);
-
-/// Sends a request, and takes the result from its answer. An answer of another kind is an error.
-macro_rules! ask {
-    ($client:expr, $target:expr, $request:expr, $answer:pat => $result:expr) => {{
-        let request = $request;
-        match $client.answer($client.call_of($target, &request)).await? {
-            (_, $answer) => Ok($result),
-            (node, _) => Err(unexpected(node, &request)),
-        }
-    }};
-}
-pub(crate) use ask;
 
 impl Client {
     /// Creates a channel. On return its logs are open. If the outcome is unknown, the client does
@@ -62,16 +50,16 @@ impl Client {
         new: NewChannel,
         options: ChannelOptions,
     ) -> Result<(Generation, ChannelUuid), ClientError> {
-        let (request, deadline) = (Request::CreateChannels { channels: vec![new], options }, self.deadline());
+        let request = typed::create_channel(new, options);
+        let deadline = self.deadline();
         loop {
-            let (node, answer) =
-                self.answer(Call { deadline, ..self.call_of(Target::Any, &request) }).await?;
-            let Answer::ChannelsCreated(mut created) = answer else { return Err(unexpected(node, &request)) };
-            let reply = match created.pop().ok_or_else(|| unexpected(node, &request))? {
+            let call = Call { deadline, ..self.call_of(Target::Any, request.request()) };
+            let (node, answer) = self.answer(call).await?;
+            let reply = match content_of(&request, node, answer)? {
                 Ok(CreatedChannel { generation, uuid }) => return Ok((generation, uuid)),
                 Err(reply) => reply,
             };
-            let what = request.name().to_owned();
+            let what = request.request().name().to_owned();
             match reply.retry {
                 // The previous channel of this name is still being deleted.
                 Retry::Here { after_ms } => {
@@ -94,8 +82,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn settings(&self, channel: &str) -> Result<Vec<SettingInfo>, ClientError> {
-        let request = Request::Settings { channel: channel.to_owned() };
-        ask!(self, Target::Any, request, Answer::Settings(settings) => settings)
+        self.ask(Target::Any, typed::settings(channel)).await
     }
 
     /// Changes a channel, which continues to take records: sets `partitions`, the values in `set`,
@@ -125,8 +112,7 @@ impl Client {
         name: &str,
         generation: Option<Generation>,
     ) -> Result<Generation, ClientError> {
-        let request = Request::DeleteChannel { name: name.to_owned(), generation };
-        ask!(self, Target::Any, request, Answer::ChannelDeleted { generation } => generation)
+        self.ask(Target::Any, typed::delete_channel(name, generation)).await
     }
 
     /// Moves the log start of a partition to `to` and deletes all records before it. Returns the
@@ -136,8 +122,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for an offset outside of the log;
     /// [`ClientError::Timeout`].
     pub async fn trim(&self, channel: &str, log: LogId, to: Offset) -> Result<Offset, ClientError> {
-        let request = Request::Trim { log, to };
-        ask!(self, leader_of(channel, log), request, Answer::Trimmed { log_start } => log_start)
+        self.ask(leader_of(channel, log), typed::trim(log, to)).await
     }
 
     /// Returns the offset of a position in a partition, as its leader knows it.
@@ -155,7 +140,8 @@ impl Client {
         at: OffsetSpec,
     ) -> Result<Offset, ClientError> {
         let any_replica = matches!(target, Target::Node(_));
-        ask!(self, target, Request::OffsetAt { log, at, any_replica }, Answer::Offset { offset } => offset)
+        let request = if any_replica { typed::offset_in_replica(log, at) } else { typed::offset_at(log, at) };
+        self.ask(target, request).await
     }
 
     /// Returns the state of one node, with its logs if `with_logs` is set. The timeout is short, so
@@ -164,12 +150,10 @@ impl Client {
     /// # Errors
     /// [`ClientError::Timeout`] if the node does not answer within twice the connect timeout.
     pub async fn node_status(&self, node: NodeId, with_logs: bool) -> Result<NodeStatus, ClientError> {
-        let request = Request::NodeStatus { with_logs };
+        let request = typed::node_status(with_logs);
         let deadline = self.deadline().min(Instant::now() + 2 * self.cluster.options.connect_timeout);
-        match self.answer(Call { deadline, ..self.call_of(Target::Node(node), &request) }).await? {
-            (_, Answer::NodeStatus(status)) => Ok(*status),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        self.ask_with(&request, Call { deadline, ..self.call_of(Target::Node(node), request.request()) })
+            .await
     }
 
     /// Returns the chain of all records before `offset`, from the replica of one node.
@@ -178,7 +162,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for an offset that the replica does not have;
     /// [`ClientError::Timeout`].
     pub async fn chain_at(&self, node: NodeId, log: LogId, offset: Offset) -> Result<Chain, ClientError> {
-        ask!(self, Target::Node(node), Request::ChainAt { log, offset }, Answer::Chain { chain } => chain)
+        self.ask(Target::Node(node), typed::chain_at(log, offset)).await
     }
 
     /// Lets a node read and verify a few MiB of its replica of a log, starting at `from`. The next
@@ -188,7 +172,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for a log that is not on this node;
     /// [`ClientError::Timeout`].
     pub async fn verify(&self, node: NodeId, log: LogId, from: Offset) -> Result<VerifiedPart, ClientError> {
-        ask!(self, Target::Node(node), Request::Verify { log, from }, Answer::Verified(piece) => piece)
+        self.ask(Target::Node(node), typed::verify(log, from)).await
     }
 
     /// Requests a transfer of a group's leadership to another node. The metadata shows whether it
@@ -197,7 +181,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn transfer_leader(&self, group: GroupId, to: NodeId) -> Result<(), ClientError> {
-        ask!(self, Target::Any, Request::TransferLeader { group, to }, Answer::TransferStarted => ())
+        self.ask(Target::Any, typed::transfer_leader(group, to)).await
     }
 
     /// Sends `payload` to a node and back, over the stream that carries batches. With `through`,
@@ -229,16 +213,28 @@ impl Client {
     }
 
     pub(crate) async fn init_producer(&self, deadline: Instant) -> Result<(ProducerId, i16), ClientError> {
-        let request = Request::InitProducer;
-        match self.answer(Call { deadline, ..self.call_of(Target::Any, &request) }).await? {
-            (_, Answer::Producer { id, epoch }) => Ok((id, epoch)),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        let request = typed::init_producer();
+        self.ask_with(&request, Call { deadline, ..self.call_of(Target::Any, request.request()) }).await
     }
 
     /// Sends a request whose answer has no content.
     async fn done(&self, target: Target, request: Request) -> Result<(), ClientError> {
-        ask!(self, target, request, Answer::Done => ())
+        self.ask(target, typed::done(request)).await
+    }
+
+    /// Sends a request without a payload, with the usual time limits. Returns the content of its answer.
+    pub(crate) async fn ask<T>(&self, target: Target, request: TypedRequest<T>) -> Result<T, ClientError> {
+        self.ask_with(&request, self.call_of(target, request.request())).await
+    }
+
+    /// As [`Client::ask`], for a `call` of the request that has its own limits, lane or payload.
+    pub(crate) async fn ask_with<T>(
+        &self,
+        request: &TypedRequest<T>,
+        call: Call<'_>,
+    ) -> Result<T, ClientError> {
+        let (node, answer) = self.answer(call).await?;
+        content_of(request, node, answer)
     }
 
     /// Makes the call, and returns the node that answered and its answer.
@@ -251,6 +247,15 @@ impl Client {
 
 pub(crate) fn leader_of(channel: &str, log: LogId) -> Target {
     Target::Leader { channel: channel.to_owned(), log }
+}
+
+/// The content of the answer of `node`. An answer of another kind is an error.
+pub(crate) fn content_of<T>(
+    request: &TypedRequest<T>,
+    node: NodeId,
+    answer: Answer,
+) -> Result<T, ClientError> {
+    request.content_of(answer).ok_or_else(|| unexpected(node, request.request()))
 }
 
 pub(crate) fn unexpected(node: NodeId, request: &Request) -> ClientError {
@@ -268,7 +273,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn users(&self) -> Result<Vec<String>, ClientError> {
-        ask!(self, Target::Any, Request::Access(AccessRequest::Users), Answer::Users(users) => users)
+        self.ask(Target::Any, typed::users()).await
     }
 
     /// Returns the cluster for which the keys of a new password must be derived. After a restore of
@@ -277,8 +282,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn salt_cluster(&self) -> Result<ClusterId, ClientError> {
-        let request = Request::Access(AccessRequest::SaltCluster);
-        ask!(self, Target::Any, request, Answer::SaltCluster(cluster) => cluster)
+        self.ask(Target::Any, typed::salt_cluster()).await
     }
 
     /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
@@ -312,7 +316,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
-        ask!(self, Target::Any, Request::Access(AccessRequest::Acls), Answer::Acls(acls) => acls)
+        self.ask(Target::Any, typed::acls()).await
     }
 
     /// Adds operations to a rule, which allows or denies them.
@@ -362,8 +366,7 @@ impl Client {
     ) -> Result<Vec<(GroupId, Vec<ConsumerGroupSummary>)>, ClientError> {
         let mut stored = Vec::new();
         for stored_by in self.data_groups().await? {
-            let request = Request::Consumers(ConsumerRequest::List { stored_by });
-            ask!(self, Target::Any, request, Answer::ConsumerGroups(found) => stored.push((stored_by, found)))?;
+            stored.push((stored_by, self.ask(Target::Any, typed::consumer_groups(stored_by)).await?));
         }
         Ok(stored)
     }
@@ -373,8 +376,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn consumer_group(&self, name: &str) -> Result<Option<ConsumerGroupInfo>, ClientError> {
-        let request = Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() });
-        ask!(self, Target::Any, request, Answer::ConsumerGroup(group) => group.map(|group| *group))
+        self.ask(Target::Any, typed::consumer_group(name)).await
     }
 
     /// Sets committed offsets of a consumer group without members. On return they are durable on a
@@ -425,9 +427,8 @@ impl Client {
         let mut deleted = Vec::new();
         for names in names.chunks((NAME_BYTES_PER_REQUEST_MAX / longest).clamp(1, DELETIONS_PER_REQUEST_MAX))
         {
-            let request =
-                Request::Consumers(ConsumerRequest::DeleteEmpty { stored_by, names: names.to_vec() });
-            let gone = ask!(self, Target::Any, request, Answer::ConsumerGroups(gone) => gone)?;
+            let request = typed::delete_empty_consumer_groups(stored_by, names.to_vec());
+            let gone = self.ask(Target::Any, request).await?;
             deleted.extend(gone.into_iter().map(|group| group.name));
         }
         Ok(deleted)
@@ -482,8 +483,7 @@ impl Client {
     ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
         let mut outcomes = Vec::with_capacity(channels.len());
         for channels in channel_portions(channels) {
-            let request = Request::CreateChannels { channels, options: options.clone() };
-            ask!(self, Target::Any, request, Answer::ChannelsCreated(created) => outcomes.extend(created))?;
+            outcomes.extend(self.ask(Target::Any, typed::create_channels(channels, options.clone())).await?);
         }
         Ok(outcomes)
     }
@@ -518,7 +518,7 @@ impl Client {
     }
 
     async fn cluster_at(&self, target: Target) -> Result<ClusterInfo, ClientError> {
-        ask!(self, target, Request::Cluster, Answer::Cluster(info) => *info)
+        self.ask(target, typed::cluster()).await
     }
 
     /// Moves all replicas off a node. The cluster does this in the background; [`Client::cluster`]
@@ -581,8 +581,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn rebalance(&self, dry_run: bool) -> Result<Balance, ClientError> {
-        let request = Request::Rebalance { dry_run };
-        ask!(self, Target::Any, request, Answer::Balance { replicas, leaders } => Balance { replicas, leaders })
+        let (replicas, leaders) = self.ask(Target::Any, typed::rebalance(dry_run)).await?;
+        Ok(Balance { replicas, leaders })
     }
 
     /// Sets a cursor of a partition. On return the cursor is durable on a quorum.
@@ -596,8 +596,7 @@ impl Client {
         name: &str,
         offset: Offset,
     ) -> Result<(), ClientError> {
-        let request = Request::SetCursor { log, name: name.to_owned(), offset: Some(offset) };
-        self.done(leader_of(channel, log), request).await
+        self.ask(leader_of(channel, log), typed::set_cursor(log, name, Some(offset))).await
     }
 
     /// Deletes a cursor of a partition. Succeeds if the cursor does not exist.
@@ -605,8 +604,7 @@ impl Client {
     /// # Errors
     /// As [`Client::set_cursor`].
     pub async fn delete_cursor(&self, channel: &str, log: LogId, name: &str) -> Result<(), ClientError> {
-        let request = Request::SetCursor { log, name: name.to_owned(), offset: None };
-        self.done(leader_of(channel, log), request).await
+        self.ask(leader_of(channel, log), typed::set_cursor(log, name, None)).await
     }
 
     /// Returns the position of a cursor, including every change made before the call. `None` if the
@@ -633,8 +631,7 @@ impl Client {
         log: LogId,
         name: Option<&str>,
     ) -> Result<Vec<CursorInfo>, ClientError> {
-        let request = Request::Cursors { log, name: name.map(str::to_owned) };
-        ask!(self, leader_of(channel, log), request, Answer::Cursors(cursors) => cursors)
+        self.ask(leader_of(channel, log), typed::cursors(log, name)).await
     }
 }
 
@@ -711,13 +708,12 @@ impl Client {
         request: Request,
         payload: Bytes,
     ) -> Result<Appended, ClientError> {
-        let call = Call { lane: Lane::Produce, payload, ..self.call_of(leader_of(channel, log), &request) };
-        match self.answer(call).await? {
-            (_, Answer::Produced { base_offset, last_offset, chain, .. }) => {
-                Ok(Appended { base_offset, last_offset, chain })
-            }
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        let request = typed::append(request, payload);
+        let usual = self.call_of(leader_of(channel, log), request.request());
+        let call = Call { lane: Lane::Produce, payload: request.payload().clone(), ..usual };
+        let (offsets, chain) = self.ask_with(&request, call).await?;
+        let (base_offset, last_offset) = offsets.into_inner();
+        Ok(Appended { base_offset, last_offset, chain })
     }
 }
 

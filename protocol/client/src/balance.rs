@@ -1,10 +1,7 @@
 //! Shows and steers the balance of the cluster.
 
-use tidelog_messages::protocol::{
-    Answer, BalanceAnswer, BalancePlan, BalanceRequest, ReplicaProgress, Request,
-};
+use tidelog_messages::protocol::{BalancePlan, BalanceRequest, ReplicaProgress, Request, typed};
 
-use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -14,8 +11,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn balance_plan(&self) -> Result<BalancePlan, ClientError> {
-        let request = Request::Balance(BalanceRequest::Plan);
-        ask!(self, Target::Any, request, Answer::Balancing(BalanceAnswer::Plan(plan)) => *plan)
+        self.ask(Target::Any, typed::balance_plan()).await
     }
 
     /// Sends one of the requests that change something. On return the change is committed, and the cluster
@@ -24,7 +20,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the reason: nothing was changed. [`ClientError::Timeout`]: repeat the call.
     pub async fn change_balance(&self, change: BalanceRequest) -> Result<(), ClientError> {
-        ask!(self, Target::Any, Request::Balance(change), Answer::Done => ())
+        self.ask(Target::Any, typed::done(Request::Balance(change))).await
     }
 
     /// Returns how many partitions of a channel have its number of replicas.
@@ -32,7 +28,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn replica_progress(&self, channel: &str) -> Result<ReplicaProgress, ClientError> {
-        let request = Request::Balance(BalanceRequest::Replicas { channel: channel.to_owned() });
-        ask!(self, Target::Any, request, Answer::Balancing(BalanceAnswer::Replicas(progress)) => progress)
+        self.ask(Target::Any, typed::replica_progress(channel)).await
     }
 }

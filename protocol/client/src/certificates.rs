@@ -1,11 +1,11 @@
 //! Requests about certificates: revocations, and what each node uses and sees.
 
-use tidelog_messages::protocol::{AccessRequest, Answer, Request};
+use tidelog_messages::protocol::{AccessRequest, Request, typed};
 use tidelog_wire::certificates::{CertificateStatus, Revocation};
 use tidelog_wire::ids::{CertificateId, NodeId};
 use tokio::time::Instant;
 
-use crate::admin::{ANOTHER_NODE, unexpected};
+use crate::admin::ANOTHER_NODE;
 use crate::client::{Call, Client, Target};
 use crate::error::ClientError;
 
@@ -46,11 +46,9 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`]; [`ClientError::Timeout`] after a few seconds.
     pub async fn revocations(&self, node: NodeId) -> Result<RevokedCertificates, ClientError> {
-        let request = Request::Access(AccessRequest::Revocations);
-        match self.answer(self.short_call(node, &request)).await? {
-            (_, Answer::Revocations { revoked, current }) => Ok(RevokedCertificates { revoked, current }),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        let request = typed::revocations();
+        let (revoked, current) = self.ask_with(&request, self.short_call(node, request.request())).await?;
+        Ok(RevokedCertificates { revoked, current })
     }
 
     /// Returns the certificates that `node` uses, and those of its clients.
@@ -58,11 +56,8 @@ impl Client {
     /// # Errors
     /// As [`Client::revocations`].
     pub async fn certificates(&self, node: NodeId) -> Result<CertificateStatus, ClientError> {
-        let request = Request::Access(AccessRequest::Certificates);
-        match self.answer(self.short_call(node, &request)).await? {
-            (_, Answer::Certificates(status)) => Ok(*status),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        let request = typed::certificates();
+        self.ask_with(&request, self.short_call(node, request.request())).await
     }
 
     /// A call that does not wait long for a node that is down.

@@ -3,30 +3,11 @@
 //! Not here: promoting and verifying, which take many requests (`tidelog-operations`).
 
 use tidelog_messages::protocol::{
-    Answer, MirrorAnswer, MirrorCreation, MirrorPlan, MirrorRequest, MirrorSpec, MirrorStatus, Request,
-    UsageAnswer, UsageRequest,
+    MirrorCreation, MirrorPlan, MirrorRequest, MirrorSpec, MirrorStatus, typed,
 };
 
-use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
-
-/// Sends a request about mirrors, and takes the result from its answer.
-macro_rules! ask_mirror {
-    ($client:expr, $request:expr, $answer:pat => $result:expr) => {{
-        let request = Request::Mirror(Box::new($request));
-        match $client.answer($client.call_of(Target::Any, &request)).await? {
-            (node, Answer::Mirror(answer)) => {
-                if let $answer = *answer {
-                    Ok($result)
-                } else {
-                    Err(unexpected(node, &request))
-                }
-            }
-            (node, _) => Err(unexpected(node, &request)),
-        }
-    }};
-}
 
 impl Client {
     /// Returns the state of one mirror, or of all. The patterns of `topics` select channels, and none selects all.
@@ -39,7 +20,7 @@ impl Client {
         topics: Vec<String>,
         partitions: bool,
     ) -> Result<Vec<MirrorStatus>, ClientError> {
-        ask_mirror!(self, MirrorRequest::Status { name, topics, partitions }, MirrorAnswer::Status(all) => all)
+        self.ask(Target::Any, typed::mirror_status(name, topics, partitions)).await
     }
 
     /// Returns what [`Client::create_mirror`] would do, and what would go wrong.
@@ -52,7 +33,7 @@ impl Client {
         spec: MirrorSpec,
         adopt: bool,
     ) -> Result<MirrorPlan, ClientError> {
-        ask_mirror!(self, MirrorRequest::Plan { name, spec, adopt }, MirrorAnswer::Plan(plan) => *plan)
+        self.ask(Target::Any, typed::plan_mirror(name, spec, adopt)).await
     }
 
     /// Creates a mirror, or changes what it copies, unless its plan forbids that.
@@ -65,7 +46,7 @@ impl Client {
         spec: MirrorSpec,
         adopt: bool,
     ) -> Result<MirrorCreation, ClientError> {
-        ask_mirror!(self, MirrorRequest::Create { name, spec, adopt }, MirrorAnswer::Created(creation) => *creation)
+        self.ask(Target::Any, typed::create_mirror(name, spec, adopt)).await
     }
 
     /// Sends a `Pause`, a `Recopy` or a `Delete`. Returns the channels that it concerns.
@@ -73,7 +54,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the reason. [`ClientError::Timeout`]: the change may have been made.
     pub async fn change_mirror(&self, change: MirrorRequest) -> Result<Vec<String>, ClientError> {
-        ask_mirror!(self, change, MirrorAnswer::Changed { channels } => channels)
+        self.ask(Target::Any, typed::change_mirror(change)).await
     }
 
     /// Returns the visible channels that take no records of clients, each with its mirror if it has one.
@@ -81,6 +62,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn unwritable_channels(&self) -> Result<Vec<(String, Option<String>)>, ClientError> {
-        ask!(self, Target::Any, Request::Usage(UsageRequest::Unwritable), Answer::Usage(UsageAnswer::Unwritable(all)) => all)
+        self.ask(Target::Any, typed::unwritable_channels()).await
     }
 }

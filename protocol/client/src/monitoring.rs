@@ -14,14 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_messages::protocol::{
     Answer, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, EventPage, EventsRequest,
-    GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry, UsageAnswer,
-    UsageRequest,
+    GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry, typed,
 };
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin::{ANOTHER_NODE, ask, unexpected};
+use crate::admin::{ANOTHER_NODE, content_of};
 use crate::client::{Call, Client, Target};
 use crate::cluster::{ASKED_MAX, CallError};
 use crate::error::ClientError;
@@ -61,11 +60,11 @@ impl Client {
     /// - [`ClientError::Refused`]: the client lacks the permission to describe the cluster.
     /// - [`ClientError::Untrusted`], [`ClientError::WrongCluster`].
     pub async fn health(&self) -> Result<Health, ClientError> {
-        let (request, deadline) = (Request::Health(HealthRequest::Verdict), self.deadline());
+        let request = typed::health();
+        let deadline = self.deadline();
         loop {
-            match self.most_current(&request).await {
-                Ok((_, Answer::Health(health))) => return Ok(*health),
-                Ok((node, _)) => return Err(unexpected(node, &request)),
+            match self.most_current(request.request()).await {
+                Ok((node, answer)) => return content_of(&request, node, answer),
                 Err(ClientError::Unreachable { .. }) if Instant::now() + ROUND_PAUSE < deadline => {
                     tokio::time::sleep(ROUND_PAUSE).await;
                 }
@@ -81,7 +80,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for an unknown number; [`ClientError::Timeout`];
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
     pub async fn acknowledge_loss(&self, loss: u64) -> Result<(), ClientError> {
-        ask!(self, Target::Any, Request::Health(HealthRequest::Acknowledge { loss }), Answer::Done => ())
+        self.ask(Target::Any, typed::done(Request::Health(HealthRequest::Acknowledge { loss }))).await
     }
 
     /// Confirms that it is `time` now. If the cluster doubts its clocks, it follows them, and removes records by age
@@ -91,7 +90,7 @@ impl Client {
     /// [`ClientError::Refused`], for example if the clocks differ from `time` by more than a minute;
     /// [`ClientError::Timeout`]; [`ClientError::MayHaveCommitted`]: repeat the call.
     pub async fn confirm_time(&self, time: TimestampMs) -> Result<(), ClientError> {
-        ask!(self, Target::Any, Request::Health(HealthRequest::ConfirmTime { time }), Answer::Done => ())
+        self.ask(Target::Any, typed::done(Request::Health(HealthRequest::ConfirmTime { time }))).await
     }
 
     /// Returns a part of the list of events. All nodes number the events alike, so a caller can continue
@@ -100,16 +99,16 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn events(&self, wanted: EventsRequest) -> Result<EventPage, ClientError> {
-        let (request, wait) = (Request::Events(wanted), Duration::from_millis(wanted.wait_ms.into()));
-        let (deadline, attempt) = (self.deadline() + wait, self.attempt() + wait);
-        let page =
-            match self.answer(Call { deadline, attempt, ..self.call_of(Target::Any, &request) }).await? {
-                (_, Answer::Events(page)) => page,
-                (node, _) => return Err(unexpected(node, &request)),
-            };
+        let request = typed::events(wanted);
+        let wait = Duration::from_millis(wanted.wait_ms.into());
+        let deadline = self.deadline() + wait;
+        let attempt = self.attempt() + wait;
+        let call = Call { deadline, attempt, ..self.call_of(Target::Any, request.request()) };
+        let page = self.ask_with(&request, call).await?;
         if !page.current
-            && let Ok((_, Answer::Events(other))) =
+            && let Ok((_, answer)) =
                 self.most_current(&Request::Events(EventsRequest { wait_ms: 0, ..wanted })).await
+            && let Some(other) = request.content_of(answer)
             && other.current
         {
             return Ok(other);
@@ -122,8 +121,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn channel_usage(&self) -> Result<Vec<ChannelUsage>, ClientError> {
-        let request = Request::Usage(UsageRequest::Channels);
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Channels(channels)) => channels)
+        self.ask(Target::Any, typed::channel_usage()).await
     }
 
     /// Returns where the partitions of a channel start, and what holds each start. Leaves out a partition whose
@@ -132,8 +130,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, ClientError> {
-        let request = Request::Usage(UsageRequest::Starts { channel: channel.to_owned() });
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Starts(starts)) => starts)
+        self.ask(Target::Any, typed::log_starts(channel)).await
     }
 
     /// Returns the lag of all consumer groups that the client may see.
@@ -141,8 +138,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn group_lags(&self) -> Result<GroupLags, ClientError> {
-        let request = Request::Usage(UsageRequest::Groups);
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Groups(lags)) => lags)
+        self.ask(Target::Any, typed::group_lags()).await
     }
 
     /// Returns the lag of one consumer group for each partition. `None` if the consumer group does not exist.
@@ -150,8 +146,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn group_lag(&self, name: &str) -> Result<Option<GroupLagDetail>, ClientError> {
-        let request = Request::Usage(UsageRequest::Group { name: name.to_owned() });
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Group(lag)) => lag.map(|lag| *lag))
+        self.ask(Target::Any, typed::group_lag(name)).await
     }
 
     /// Returns the sums of the work queues that the client may see, by share group and channel, and the stuck ones.
@@ -159,8 +154,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn queue_usage(&self) -> Result<QueueUsage, ClientError> {
-        let request = Request::Usage(UsageRequest::Queues);
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Queues(queues)) => queues)
+        self.ask(Target::Any, typed::queue_usage()).await
     }
 
     /// Returns who reads a channel. [`ChannelReaders::unknown`] says why there may be further readers.
@@ -168,8 +162,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn channel_readers(&self, channel: &str) -> Result<ChannelReaders, ClientError> {
-        let request = Request::Usage(UsageRequest::Readers { channel: channel.to_owned() });
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Readers(readers)) => *readers)
+        self.ask(Target::Any, typed::readers(channel)).await
     }
 
     /// Returns the open connections of clients to all nodes, and the nodes that have not answered.
@@ -177,8 +170,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn connections(&self, filter: ConnectionFilter) -> Result<ConnectionList, ClientError> {
-        let request = Request::Usage(UsageRequest::Connections(filter));
-        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Connections(list)) => list)
+        self.ask(Target::Any, typed::connections(filter)).await
     }
 
     /// The id of the cluster, from the profile.
@@ -192,7 +184,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn cluster_name(&self) -> Result<Option<String>, ClientError> {
-        ask!(self, Target::Any, Request::ClusterName { new: None }, Answer::ClusterName(name) => name)
+        self.ask(Target::Any, typed::cluster_name(None)).await
     }
 
     /// Changes the name of the cluster.
@@ -201,8 +193,7 @@ impl Client {
     /// [`ClientError::Refused`], also until all nodes are upgraded; [`ClientError::Timeout`];
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
     pub async fn rename_cluster(&self, name: &str) -> Result<(), ClientError> {
-        let request = Request::ClusterName { new: Some(name.to_owned()) };
-        ask!(self, Target::Any, request, Answer::ClusterName(_) => ())
+        self.ask(Target::Any, typed::cluster_name(Some(name))).await.map(drop)
     }
 
     /// Asks each node once, as described above. Returns the best answer with its node.

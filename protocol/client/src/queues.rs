@@ -6,13 +6,13 @@
 //! Not here: taking and acknowledging records (`worker`).
 
 use tidelog_messages::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, ErrorCode, NewChannel,
-    QueueAnswer, QueueRequest, Request, Settled, ShareGroupInfo, ShareGroupSummary, WORKER_SETTINGS,
+    DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, ErrorCode, NewChannel, QueueRequest,
+    Request, Settled, ShareGroupInfo, ShareGroupSummary, WORKER_SETTINGS, typed,
 };
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
-use crate::admin::{ask, leader_of, unexpected};
+use crate::admin::leader_of;
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -29,8 +29,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn share_groups(&self) -> Result<Vec<ShareGroupSummary>, ClientError> {
-        let request = Request::Queues(QueueRequest::List);
-        ask!(self, Target::Any, request, Answer::Queues(QueueAnswer::Listed(groups)) => groups)
+        self.ask(Target::Any, typed::share_groups()).await
     }
 
     /// Returns one share group with its settings and queues. `None` if it does not exist.
@@ -38,8 +37,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn share_group(&self, group: &str) -> Result<Option<ShareGroupInfo>, ClientError> {
-        let request = Request::Queues(QueueRequest::Describe { group: group.to_owned() });
-        ask!(self, Target::Any, request, Answer::Queues(QueueAnswer::Described(found)) => found.map(|found| *found))
+        self.ask(Target::Any, typed::share_group(group)).await
     }
 
     /// Sets the values in `set`, and the defaults of the settings in `reset`. Creates a missing group with Kafka's
@@ -162,14 +160,7 @@ impl Client {
         count: u32,
         with_reports: bool,
     ) -> Result<Vec<DeadLetterInfo>, ClientError> {
-        let request = Request::Queues(QueueRequest::DeadLetters {
-            group: group.to_owned(),
-            log,
-            from,
-            count,
-            with_reports,
-        });
-        ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::DeadLetters(found)) => found)
+        self.ask(leader_of(channel, log), typed::dead_letters(group, log, from, count, with_reports)).await
     }
 
     /// Retries or discards the dead letters of one log with these offsets. Other offsets stay as they are, so no accepted
@@ -191,9 +182,8 @@ impl Client {
     ) -> Result<Settled, ClientError> {
         let mut all = Settled::default();
         for offsets in offsets.chunks(DEAD_LETTERS_PER_REQUEST_MAX) {
-            let (group, offsets) = (group.to_owned(), offsets.to_vec());
-            let request = Request::Queues(QueueRequest::Settle { group, log, offsets, action });
-            let part = ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::Settled(part)) => part)?;
+            let request = typed::settle_dead_letters(group, log, offsets.to_vec(), action);
+            let part = self.ask(leader_of(channel, log), request).await?;
             all.done.extend(part.done);
             all.gone.extend(part.gone);
         }
@@ -211,7 +201,7 @@ impl Client {
     }
 
     async fn change_queues(&self, request: QueueRequest) -> Result<(), ClientError> {
-        ask!(self, Target::Any, Request::Queues(request), Answer::Done => ())
+        self.ask(Target::Any, typed::done(Request::Queues(request))).await
     }
 }
 

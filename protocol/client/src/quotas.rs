@@ -1,9 +1,8 @@
 //! Requests about quotas. They need the permissions `describe-configs` and `alter-configs` for the cluster.
 
-use tidelog_messages::protocol::{AccessRequest, Answer, Request};
+use tidelog_messages::protocol::{AccessRequest, typed};
 use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 
-use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -13,7 +12,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn quotas(&self) -> Result<Vec<(Entity, Rates)>, ClientError> {
-        ask!(self, Target::Any, Request::Access(AccessRequest::Quotas), Answer::Quotas(quotas) => quotas)
+        self.ask(Target::Any, typed::quotas()).await
     }
 
     /// Sets or removes rates of a quota. On return, the change is durable on a quorum.

@@ -1,10 +1,9 @@
 //! Searches: reads of a whole channel, in which the nodes filter and decode the records.
 
-use tidelog_messages::protocol::{Answer, Request, Search, SearchAnswer, SearchPage, SearchRequest};
+use tidelog_messages::protocol::{Search, SearchPage, typed};
 use tidelog_wire::ids::Incarnation;
 use tokio::time::Instant;
 
-use crate::admin::unexpected;
 use crate::client::{Call, Client, Target};
 use crate::error::ClientError;
 
@@ -28,14 +27,15 @@ impl Client {
     /// has not moved then, nor if the call is cancelled.
     pub async fn search(&self, search: &mut Search) -> Result<SearchPage, ClientError> {
         let record_bytes_max = search.record_bytes_max.min(RECORD_BYTES_MAX);
-        let request =
-            Request::Search(SearchRequest::Step(Box::new(Search { record_bytes_max, ..search.clone() })));
+        let request = typed::search_step(Search { record_bytes_max, ..search.clone() });
         // The node itself waits for elections and for other nodes, before it reports a partition as unavailable.
         let attempt = 2 * self.cluster.options.request_timeout;
-        let call =
-            Call { attempt, deadline: Instant::now() + 2 * attempt, ..self.call_of(Target::Any, &request) };
-        let (node, answer) = self.answer(call).await?;
-        let Answer::Search(SearchAnswer::Page(page)) = answer else { return Err(unexpected(node, &request)) };
+        let call = Call {
+            attempt,
+            deadline: Instant::now() + 2 * attempt,
+            ..self.call_of(Target::Any, request.request())
+        };
+        let page = self.ask_with(&request, call).await?;
         search.position = Some(page.position.clone());
         Ok(*page)
     }

@@ -1,9 +1,8 @@
 //! Requests about the tokens of an OIDC provider. They need the permission `describe` for the cluster.
 
-use tidelog_messages::protocol::{AccessRequest, Answer, Request, Token, TokenError, TokenLogin};
+use tidelog_messages::protocol::{TokenError, TokenLogin, typed};
 use tidelog_wire::ids::NodeId;
 
-use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -17,8 +16,7 @@ impl Client {
         node: Option<NodeId>,
         token: &str,
     ) -> Result<Result<TokenLogin, TokenError>, ClientError> {
-        let request = Request::Access(AccessRequest::CheckToken(Token(token.to_owned())));
-        ask!(self, node.map_or(Target::Any, Target::Node), request, Answer::Token(login) => login)
+        self.ask(node.map_or(Target::Any, Target::Node), typed::check_token(token)).await
     }
 
     /// Returns how the names of users with tokens begin. `None` if the answering node accepts no tokens.
@@ -26,6 +24,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn token_prefix(&self) -> Result<Option<String>, ClientError> {
-        ask!(self, Target::Any, Request::Access(AccessRequest::TokenPrefix), Answer::TokenPrefix(prefix) => prefix)
+        self.ask(Target::Any, typed::token_prefix()).await
     }
 }

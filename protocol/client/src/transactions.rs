@@ -1,14 +1,14 @@
 //! Requests that show and abort the transactions of Kafka clients. This client cannot begin one.
 
 use tidelog_messages::protocol::{
-    Answer, ChannelInfo, OpenRecords, OpenSelection, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer,
-    TransactionInfo, TransactionRequest, TransactionSummary,
+    ChannelInfo, OpenRecords, OpenSelection, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionInfo,
+    TransactionRequest, TransactionSummary, typed,
 };
 use tidelog_wire::ids::{GroupId, LogId, ProducerId};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::admin::{ask, leader_of, unexpected};
+use crate::admin::leader_of;
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -26,9 +26,7 @@ impl Client {
         for coordinator in self.data_groups().await? {
             let mut after = None;
             loop {
-                let request =
-                    Request::Transactions(TransactionRequest::List { coordinator, with_idle, after });
-                let page = ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Listed(page)) => page)?;
+                let page = self.ask(Target::Any, typed::transactions(coordinator, with_idle, after)).await?;
                 after = page.get(TRANSACTIONS_PER_ANSWER_MAX - 1).map(|last| last.id.clone());
                 all.extend(page);
                 if after.is_none() {
@@ -45,8 +43,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn transaction(&self, id: &str) -> Result<Option<TransactionInfo>, ClientError> {
-        let request = Request::Transactions(TransactionRequest::Describe { id: id.to_owned() });
-        ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Described(one)) => one.map(|one| *one))
+        self.ask(Target::Any, typed::transaction(id)).await
     }
 
     /// Aborts the transaction of `id` with this [number](TransactionSummary::number), and fences its producer. On
@@ -56,7 +53,7 @@ impl Client {
     /// [`ClientError::Refused`] if it is no longer open; [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`].
     pub async fn abort_transaction(&self, id: &str, number: u64) -> Result<(), ClientError> {
         let request = Request::Transactions(TransactionRequest::Abort { id: id.to_owned(), number });
-        ask!(self, Target::Any, request, Answer::Done => ())
+        self.ask(Target::Any, typed::done(request)).await
     }
 
     /// Returns the oldest open transaction of each partition that has one, by partition.
@@ -88,7 +85,7 @@ impl Client {
         producer: ProducerId,
     ) -> Result<(), ClientError> {
         let request = Request::Transactions(TransactionRequest::AbortCopied { log, producer });
-        ask!(self, leader_of(channel, log), request, Answer::Done => ())
+        self.ask(leader_of(channel, log), typed::done(request)).await
     }
 
     pub(crate) async fn data_groups(&self) -> Result<Vec<GroupId>, ClientError> {
@@ -152,8 +149,7 @@ impl Client {
     ) -> Result<Vec<OpenRecords>, ClientError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let request = Request::Transactions(TransactionRequest::Open { group, selection, after });
-            let page = ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Open(page)) => page)?;
+            let page = self.ask(Target::Any, typed::open_records(group, selection, after)).await?;
             after = page.get(TRANSACTIONS_PER_ANSWER_MAX - 1).map(|last| (last.log, last.first));
             all.extend(page);
             if after.is_none() {

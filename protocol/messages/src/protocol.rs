@@ -46,6 +46,7 @@ mod search;
 mod tests;
 mod tokens;
 mod transactions;
+pub mod typed;
 mod usage;
 
 pub use access::{AccessRequest, ArchivedAccess};
@@ -60,7 +61,9 @@ pub use balance::{
     BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
     NodeLoad, PlannedMove, ReplicaProgress,
 };
-pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, as_cause, unexpected_answer};
+pub use calls::{
+    Cluster, PendingAnswer, RequestError, RequestErrorKind, UnexpectedAnswer, as_cause, unexpected_answer,
+};
 pub use clients::{
     CLIENTS_LISTED_MAX, ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList,
     NodeReaders, Reader, ReaderKind,
@@ -118,6 +121,7 @@ pub use transactions::{
     OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
     TransactionRequest, TransactionStatus, TransactionSummary,
 };
+pub use typed::TypedRequest;
 pub use usage::{
     ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, HeldStart, Holder, LogStarts,
     POSITIONS_PER_REQUEST_MAX, PartitionLag, QueueTotals, QueueUsage, ReadPosition, ReplicaSize,

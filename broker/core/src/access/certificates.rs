@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{AccessRequest, Answer, Request};
+use tidelog_messages::protocol::{Answer, typed};
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::access::AccessChange;
 use tidelog_state::cluster::Want;
@@ -152,14 +152,8 @@ impl<'a> Access<'a> {
         }
         let (catalogue, connected) =
             (self.context.confirmed_catalogue(Operation::Alter).await?, self.context.connected());
-        let request = Request::Access(AccessRequest::Certificates);
-        let answers = self.shared.forwarding.own().call_all(request, REPORTS_MAX).await;
-        let statuses: Vec<CertificateStatus> = answers
-            .into_iter()
-            .filter_map(
-                |(_, answer)| if let Answer::Certificates(status) = answer { Some(*status) } else { None },
-            )
-            .collect();
+        let answers = self.shared.forwarding.own().ask_all(typed::certificates(), REPORTS_MAX).await;
+        let statuses: Vec<CertificateStatus> = answers.into_iter().map(|(_, status)| status).collect();
         let silent = connected.into_iter().filter(|node| statuses.iter().all(|status| status.node != *node));
         judge(&catalogue, &statuses, &silent.collect(), id)
     }

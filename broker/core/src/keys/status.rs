@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, DeletedChannel, KeyAnswer, KeyRequest, KeyStatus, MasterKeyUse, PlainChannel, PlainRange, Request,
+    DeletedChannel, KeyAnswer, KeyStatus, MasterKeyUse, PlainChannel, PlainRange, typed,
 };
 use tidelog_node::runtime::{ArchivedKeys, NodeHandle};
 use tidelog_state::channels::Channel;
@@ -61,9 +61,7 @@ impl Keys<'_> {
         let (reports, finished, starts) = tokio::join!(
             Box::pin(handle.keyring().reports(REPORTS_MAX)),
             Box::pin(handle.keyring().finished(REPORTS_MAX)),
-            Box::pin(
-                self.shared.forwarding.own().call_all(Request::Keys(KeyRequest::PlainStarts), REPORTS_MAX)
-            ),
+            Box::pin(self.shared.forwarding.own().ask_all(typed::plain_starts(), REPORTS_MAX)),
         );
         for (node, report) in reports {
             let Some(report) = report.filter(|_| starts.iter().any(|(other, _)| *other == node)) else {
@@ -191,10 +189,12 @@ pub(super) fn plain_starts(handle: &NodeHandle) -> Vec<(LogId, Offset)> {
 }
 
 /// Records count until the last replica has removed them.
-fn plain_channels(catalogue: &Catalogue, answers: impl Iterator<Item = Answer>) -> Vec<PlainChannel> {
+fn plain_channels(
+    catalogue: &Catalogue,
+    answers: impl Iterator<Item = Vec<(LogId, Offset)>>,
+) -> Vec<PlainChannel> {
     let mut starts: BTreeMap<LogId, Offset> = BTreeMap::new();
-    for answer in answers {
-        let Answer::Keys(KeyAnswer::PlainStarts(of_node)) = answer else { continue };
+    for of_node in answers {
         for (log, start) in of_node {
             starts.entry(log).and_modify(|lowest| *lowest = start.min(*lowest)).or_insert(start);
         }

@@ -26,12 +26,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, BalanceConcerns, EventKind, Health, HealthRequest, KeyAnswer, KeyProblems, KeyRequest, Level,
-    NodeReport, OpenRecords, Request, TransactionAnswer, TransactionRequest, UsageRequest,
+    Answer, BalanceConcerns, EventKind, Health, HealthRequest, KeyProblems, Level, NodeReport, OpenRecords,
+    TypedRequest, typed,
 };
 use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
@@ -156,7 +155,7 @@ impl Monitoring<'_> {
                 Err(invalid_request!("only nodes ask for the report of another one"))
             }
             HealthRequest::ReportOf { node } => {
-                let report = self.ask_report(node, HealthRequest::Report).await;
+                let report = self.ask_report(node, typed::node_report()).await;
                 let missing = || not_ready!("the report of node {node}");
                 report.map(|report| Answer::Report(Box::new(report))).ok_or_else(missing)
             }
@@ -253,13 +252,12 @@ impl Monitoring<'_> {
 
     /// The reports of all nodes that answer, with the `own` one.
     async fn reports(self, own: NodeReport) -> BTreeMap<NodeId, NodeReport> {
-        let asked = own.connected.iter().map(|node| self.ask_report(*node, HealthRequest::Report));
+        let asked = own.connected.iter().map(|node| self.ask_report(*node, typed::node_report()));
         let near: Vec<NodeReport> = join_all(asked).await.into_iter().flatten().collect();
         let known: BTreeSet<NodeId> = own.connected.iter().copied().chain([own.node]).collect();
         let routes = near.iter().flat_map(|peer| peer.connected.iter().map(|far| (*far, peer.node)));
         let routes: BTreeMap<NodeId, NodeId> = routes.filter(|(far, _)| !known.contains(far)).collect();
-        let asked =
-            routes.into_iter().map(|(node, peer)| self.ask_report(peer, HealthRequest::ReportOf { node }));
+        let asked = routes.into_iter().map(|(node, peer)| self.ask_report(peer, typed::report_of(node)));
         let far = join_all(asked).await.into_iter().flatten();
         far.chain(near).chain([own]).map(|report| (report.node, report)).collect()
     }
@@ -267,24 +265,19 @@ impl Monitoring<'_> {
     /// The oldest open transaction of each partition, from the nodes that have reported.
     async fn held_partitions(self, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<OpenRecords> {
         let ask = |node: &NodeId| {
-            let asked =
-                self.forwarder().send(*node, Request::Transactions(TransactionRequest::Held), Bytes::new());
+            let asked = self.forwarder().ask_at_once(*node, typed::held_partitions());
             self.context.effects().timeout(REPORTS_MAX, asked)
         };
         let nodes = reports.keys().filter(|_| self.transactions().are_supported());
         let answers = join_all(nodes.map(ask)).await.into_iter().flatten().flatten();
-        let of_node = |answer| match answer {
-            Answer::Transactions(TransactionAnswer::Open(held)) => held,
-            _ => Vec::new(),
-        };
-        answers.flat_map(of_node).collect()
+        answers.flatten().collect()
     }
 
     /// The work queues that may be a finding, from the nodes that have reported.
     async fn stuck_queues(self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
         let ask = |node: &NodeId| {
-            let request = Request::Usage(UsageRequest::NodeQueues { with_ages: false });
-            self.context.effects().timeout(REPORTS_MAX, self.forwarder().send(*node, request, Bytes::new()))
+            let asked = self.forwarder().ask_at_once(*node, typed::node_queues(false));
+            self.context.effects().timeout(REPORTS_MAX, asked)
         };
         let has_subscribed =
             self.context.attached().is_ok_and(|handle| handle.catalogue().share_groups().subscriptions() > 0);
@@ -299,11 +292,9 @@ impl Monitoring<'_> {
         reports: &BTreeMap<NodeId, NodeReport>,
     ) -> Vec<(NodeId, KeyProblems)> {
         let ask = |node: NodeId| async move {
-            let asked = self.forwarder().send(node, Request::Keys(KeyRequest::Problems), Bytes::new());
-            match self.context.effects().timeout(REPORTS_MAX, asked).await {
-                Ok(Ok(Answer::Keys(KeyAnswer::Problems(problems)))) => Some((node, *problems)),
-                _ => None,
-            }
+            let asked = self.forwarder().ask_at_once(node, typed::key_problems());
+            let problems = self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()?;
+            Some((node, problems))
         };
         if handle.catalogue().master_key().is_none() && handle.keyring().master_keys().is_empty() {
             return Vec::new();
@@ -312,12 +303,8 @@ impl Monitoring<'_> {
     }
 
     /// Takes no turn of the forwarded requests, so that slow ones never make a node look silent.
-    async fn ask_report(self, node: NodeId, request: HealthRequest) -> Option<NodeReport> {
-        let asked = self.forwarder().send(node, Request::Health(request), Bytes::new());
-        let Answer::Report(report) = self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()?
-        else {
-            return None;
-        };
-        Some(*report)
+    async fn ask_report(self, node: NodeId, request: TypedRequest<NodeReport>) -> Option<NodeReport> {
+        let asked = self.forwarder().ask_at_once(node, request);
+        self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()
     }
 }

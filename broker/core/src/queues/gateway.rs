@@ -19,8 +19,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ConsumerRequest, ErrorReply, FailureReport,
-    QueueAnswer, QueueRequest, Request, Retry, TakeRequest, Taken, TakenLog, WORKER_SETTINGS,
+    AcknowledgeType, Acknowledgement, Acknowledgements, ErrorReply, FailureReport, QueueAnswer, QueueRequest,
+    Request, Retry, TakeRequest, Taken, TakenLog, WORKER_SETTINGS, typed,
 };
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, Partition, QueueId};
@@ -95,10 +95,7 @@ impl<'a> WorkQueues<'a> {
         if catalogue.share_groups().get(group).is_some() {
             return Ok(());
         }
-        let describe = Request::Consumers(ConsumerRequest::Describe { name: group.to_owned() });
-        if let Answer::ConsumerGroup(Some(_)) =
-            Box::pin(self.forwarder().route(describe, Bytes::new())).await?
-        {
+        if Box::pin(self.forwarder().ask(typed::consumer_group(group))).await?.is_some() {
             return Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }.reply());
         }
         // A refused subscription must leave no group behind, because this client may not be able to delete it.
@@ -224,19 +221,16 @@ impl QueueGateway<'_> {
             admitted.as_ref().and_then(|admitted| u32::try_from(meter.fetch_bytes_max(admitted)).ok());
         let reserved =
             effects.by(until, reserve(budget)).await.ok_or_else(|| not_ready!("memory for jobs"))?;
-        let request = Request::Queues(QueueRequest::Take(TakeRequest {
+        let request = typed::forwarded_take(TakeRequest {
             group: self.group.to_owned(),
             generation: self.generation,
             records_max,
             bytes_max: allowed.unwrap_or(BYTES_MAX).min(reserved),
             wait_ms: 0,
             acknowledgements: Vec::new(),
-        }));
-        let answer =
-            self.queues.forwarder().call_node(leader, request).await.map_err(BrokerError::Forwarded)?;
-        let Answer::Queues(QueueAnswer::TakenWithBatches(taken, batches)) = answer else {
-            return Err(BrokerError::Unexpected { outcome: "an answer of another kind".to_owned() });
-        };
+        });
+        let (taken, batches) =
+            self.queues.forwarder().ask_node(leader, request).await.map_err(BrokerError::Forwarded)?;
         let payload = Bytes::from(batches.concat());
         admitted.iter_mut().for_each(|admitted| meter.settle_fetch(admitted, None, payload.len()));
         self.jobs_of(&taken, payload)

@@ -10,7 +10,7 @@ use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::ListedGroup;
 use tidelog_messages::protocol::{
     Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
-    Request, Retry, SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause,
+    Retry, SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause, typed,
 };
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::cluster::events::{listed, quoted};
@@ -371,21 +371,8 @@ impl<'a> WorkQueues<'a> {
 
     /// Whether a reset to `start` would forget a dead letter.
     async fn forgets_dead_letters(self, group: &str, log: LogId, start: Offset) -> Result<bool, BrokerError> {
-        let request = QueueRequest::DeadLetters {
-            group: group.to_owned(),
-            log,
-            from: start,
-            count: 1,
-            with_reports: false,
-        };
-
-        let answer = self
-            .shared
-            .cluster
-            .call(Request::Queues(request), Bytes::new())
-            .await
-            .map_err(BrokerError::Forwarded)?;
-        Ok(!matches!(answer, Answer::Queues(QueueAnswer::DeadLetters(found)) if found.is_empty()))
+        let found = self.shared.ask(typed::dead_letters(group, log, start, 1, false)).await?;
+        Ok(!found.is_empty())
     }
 
     /// Lets queues begin again at these offsets, or at the nearest ones in their logs. Subscribes the group where necessary.

@@ -18,12 +18,11 @@ pub(super) mod scan;
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, FOUND_RECORDS_MAX, Request, Scan, Scanned, Search, SearchAnswer, SearchPage, SearchRequest,
-    Traffic, UnavailablePartitions, unexpected_answer,
+    FOUND_RECORDS_MAX, Scan, Scanned, Search, SearchAnswer, SearchPage, SearchRequest, Traffic,
+    UnavailablePartitions, typed,
 };
 use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::lengths::{narrow, wide};
@@ -130,20 +129,17 @@ impl Records<'_> {
 
     /// Lets `node` scan, or its successor as the leader. Fails with a message.
     async fn scan_on(self, node: NodeId, scan: Scan) -> Result<Scanned, String> {
-        let (log, request) = (scan.log, Request::Search(SearchRequest::Scan(Box::new(scan))));
+        let log = scan.log;
+        let request = typed::scan(scan);
         let asked = Box::pin(async {
             // The turns of the steps limit these requests. So long scans take no turns from forwarded appends.
-            match self.forwarder().send(node, request.clone(), Bytes::new()).await {
-                Err(error) if is_worth_repeating(&error) => {
-                    self.forwarder().route(request, Bytes::new()).await
-                }
+            match self.forwarder().ask_at_once(node, request.clone()).await {
+                Err(error) if is_worth_repeating(&error) => self.forwarder().ask(request).await,
                 answered => answered,
             }
         });
         match self.context.effects().timeout(SCAN_WAIT_MAX, asked).await {
-            Ok(Ok(Answer::Search(SearchAnswer::Scanned(scanned)))) => Ok(scanned),
-            Ok(Ok(_)) => Err(unexpected_answer(Some(node), "Search")),
-            Ok(Err(error)) => Err(error.message),
+            Ok(answer) => answer.map_err(|error| error.message),
             Err(_) => Err(not_ready!("log {log} on node {node}, or its archive,").to_string()),
         }
     }

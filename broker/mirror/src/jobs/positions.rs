@@ -2,11 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use tidelog_messages::kafka::{ApiKey, DescribeShareGroupOffsetsRequest, ErrorCode, ShareOffsetsGroup};
-use tidelog_messages::protocol::{
-    Answer, Commit, ConsumerRequest, MirrorAnswer, QueueAnswer, QueueRequest, Request,
-};
+use tidelog_messages::protocol::{Commit, typed};
 use tidelog_wire::ids::LogId;
 
 use super::sides::not_ready;
@@ -60,10 +57,7 @@ pub(crate) async fn positions(
 pub(crate) async fn own_consumer_groups(job: Job<'_>) -> Result<Vec<String>> {
     let (raft_groups, mut names) = (Vec::from_iter(job.mirrors.catalogue().data_groups()), Vec::new());
     for stored_by in raft_groups {
-        let request = Request::Consumers(ConsumerRequest::List { stored_by });
-        let Answer::ConsumerGroups(listed) = job.mirrors.broker.call(request, Bytes::new()).await? else {
-            return Err(not_ready("the list of groups"));
-        };
+        let listed = job.mirrors.broker.ask(typed::consumer_groups(stored_by)).await?;
         names.extend(listed.into_iter().map(|group| group.name));
     }
     Ok(names)
@@ -81,10 +75,7 @@ pub(crate) async fn own_positions(
             .map(|(commit, is_copied)| (commit.log, ((commit.offset, commit.metadata), is_copied)))
             .collect());
     }
-    let request = Request::Queues(QueueRequest::Describe { group: group.to_owned() });
-    let Answer::Queues(QueueAnswer::Described(Some(info))) =
-        job.mirrors.broker.call(request, Bytes::new()).await?
-    else {
+    let Some(info) = job.mirrors.broker.ask(typed::share_group(group)).await? else {
         return Ok(BTreeMap::new());
     };
     if !info.unknown.is_empty() {
@@ -99,11 +90,5 @@ pub(crate) async fn own_positions(
 
 /// The commits of a consumer group of this cluster, and whether a mirror has copied each.
 async fn commits(mirrors: &Mirrors, group: &str) -> Result<Vec<(Commit, bool)>> {
-    let request = Request::Consumers(ConsumerRequest::Commits { name: group.to_owned() });
-    if let Answer::Mirror(answer) = mirrors.broker.call(request, Bytes::new()).await?
-        && let MirrorAnswer::Commits(commits) = *answer
-    {
-        return Ok(commits);
-    }
-    Err(not_ready("the coordinator of a group"))
+    Ok(mirrors.broker.ask(typed::commits(group)).await?)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_messages::kafka::ApiKey;
-use tidelog_messages::protocol::{Answer, MirrorAnswer, MirrorProblem, MirrorRequest, Request};
+use tidelog_messages::protocol::{MirrorAnswer, MirrorProblem, typed};
 use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX, PARTITIONS_PER_CHANNEL_MAX};
 use tidelog_state::cluster::events::quoted;
 use tidelog_wire::lengths::wide;
@@ -61,14 +61,11 @@ async fn in_time<T>(
 impl Planner<'_> {
     /// Any node may come to lead a copy, so each must reach each broker. Returns whether this one does.
     pub(super) async fn check_nodes(&mut self) -> bool {
-        let request =
-            MirrorRequest::Probe { name: self.name.to_owned(), cluster_id: self.metadata.cluster_id.clone() };
-        let answers = self.mirrors.broker.call_all(Request::Mirror(Box::new(request)), PROBES_TIMEOUT).await;
+        let request = typed::probe_source(self.name, &self.metadata.cluster_id);
+        let answers = self.mirrors.broker.ask_all(request, PROBES_TIMEOUT).await;
         let (mut free, mut reaches_all) = (Some(0_u64), false);
         for node in self.catalogue.nodes().map(|record| record.node) {
-            let answer = answers.iter().find(|(from, _)| *from == node);
-            let answer = if let Some((_, Answer::Mirror(answer))) = answer { Some(&**answer) } else { None };
-            let Some(MirrorAnswer::Probed { problems, free_bytes }) = answer else {
+            let Some((_, (problems, free_bytes))) = answers.iter().find(|(from, _)| *from == node) else {
                 let cause =
                     "it does not answer; repeat the plan once `tidelog doctor` finds it healthy".to_owned();
                 self.problems.fail(Problem::Node { node: node.get(), cause });

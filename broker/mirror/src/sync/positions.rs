@@ -21,7 +21,7 @@ use tidelog_engine::seeded;
 use tidelog_messages::kafka::{ApiKey, ErrorCode};
 use tidelog_messages::protocol::{
     Answer, Commit, ConsumerRequest, CopyInfo, CopyState, ErrorReply, MirrorProblem, MirrorSpec,
-    OFFSETS_PER_REQUEST_MAX, Request,
+    OFFSETS_PER_REQUEST_MAX, Request, typed,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
@@ -251,9 +251,7 @@ async fn committed(mirrors: &Mirrors, name: &str) -> Result<Stored, ErrorReply> 
     if catalogue.claim(name).is_none() || catalogue.share_groups().has_subscribed(name) {
         return Ok(Stored::new());
     }
-    let Answer::ConsumerGroup(Some(group)) =
-        call(mirrors, ConsumerRequest::Describe { name: name.to_owned() }).await?
-    else {
+    let Some(group) = mirrors.broker.ask(typed::consumer_group(name)).await? else {
         return Ok(Stored::new());
     };
     Ok(group.partitions.iter().map(|partition| (partition.log, None)).collect())

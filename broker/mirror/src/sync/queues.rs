@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidelog_messages::kafka::DescribeConfigsResourceResult;
 use tidelog_messages::protocol::{
-    Answer, ErrorReply, MirrorProblem, MirrorSpec, QueueAnswer, QueueRequest, QueueStep, Request, Retry,
+    Answer, ErrorReply, MirrorProblem, MirrorSpec, QueueRequest, QueueStep, Request, Retry, typed,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::queues::DEAD_LETTERS;
@@ -35,8 +35,7 @@ pub(super) async fn starts(mirrors: &Mirrors, group: &str) -> Result<Stored, Err
     if !mirrors.catalogue().share_groups().has_subscribed(group) {
         return Ok(Stored::new());
     }
-    let answer = call(mirrors, QueueRequest::Describe { group: group.to_owned() }).await?;
-    let Answer::Queues(QueueAnswer::Described(Some(found))) = answer else { return Ok(Stored::new()) };
+    let Some(found) = mirrors.broker.ask(typed::share_group(group)).await? else { return Ok(Stored::new()) };
     let at =
         |start: Offset| Some(Position { offset: i64::try_from(start.get()).ok()?, metadata: String::new() });
     Ok(found.queues.iter().map(|queue| (queue.log, at(queue.start))).collect())
@@ -49,9 +48,8 @@ pub(super) async fn check_idle(
     group: &str,
     channels: &BTreeSet<String>,
 ) -> Result<(), MirrorProblem> {
-    let answer =
-        call(mirrors, QueueRequest::Describe { group: group.to_owned() }).await.map_err(MirrorProblem::of)?;
-    let Answer::Queues(QueueAnswer::Described(Some(found))) = answer else { return Ok(()) };
+    let found = mirrors.broker.ask(typed::share_group(group)).await.map_err(MirrorProblem::of)?;
+    let Some(found) = found else { return Ok(()) };
     let busy = found.queues.iter().filter(|queue| queue.locked + queue.dead > 0).map(|queue| &queue.log);
     let catalogue = mirrors.catalogue();
     if busy

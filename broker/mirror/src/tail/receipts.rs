@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_broker::current_group;
-use tidelog_messages::protocol::{Answer, MirrorAnswer, MirrorRequest, Request, TailInfo};
+use tidelog_messages::protocol::{MirrorAnswer, TailInfo, typed};
 use tidelog_state::channels::Channel;
 use tidelog_state::mirrors::LogMode;
 use tidelog_wire::ids::LogId;
@@ -69,13 +69,8 @@ pub(crate) fn explained(mirrors: &Mirrors, tail: &TailInfo, channel: &Channel, s
 pub(crate) async fn of_cluster(mirrors: &Mirrors, logs: &[LogId]) -> BTreeMap<LogId, TailInfo> {
     let mut all = BTreeMap::new();
     for logs in logs.chunks(LOGS_PER_STEP) {
-        let request = Request::Mirror(Box::new(MirrorRequest::Tails { logs: logs.to_vec() }));
-        for (_, answer) in Box::pin(mirrors.broker.call_all(request, ANSWER_MAX)).await {
-            if let Answer::Mirror(answer) = answer
-                && let MirrorAnswer::Tails(tails) = *answer
-            {
-                all.extend(tails.into_iter().map(|tail| (tail.log, tail)));
-            }
+        for (_, tails) in Box::pin(mirrors.broker.ask_all(typed::tails(logs.to_vec()), ANSWER_MAX)).await {
+            all.extend(tails.into_iter().map(|tail| (tail.log, tail)));
         }
     }
     all

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use tidelog_engine::seeded;
-use tidelog_messages::protocol::{BarrierStep, HOLD_MAX, NodeState, RequestError};
+use tidelog_messages::protocol::{BarrierStep, HOLD_MAX, NodeState, RequestError, typed};
 use tidelog_node::runtime::Executor;
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
@@ -30,7 +30,7 @@ type Noted = Result<Option<(Term, RaftIndex)>, RequestError>;
 
 /// Whether every node supports transactions. Until then there are none, and no group can apply a hold.
 pub(super) async fn is_needed(client: &AdminClient) -> Result<bool> {
-    let nodes = client.cluster().await?.nodes;
+    let nodes = client.call(typed::cluster()).await?.nodes;
     Ok(nodes
         .iter()
         .all(|node| node.state == NodeState::Removed || node.apply_version >= TRANSACTIONS_VERSION))
@@ -43,7 +43,11 @@ pub(super) async fn probe(client: &AdminClient, groups: &[GroupId], limit: Durat
         let mut cause = "no leader has answered".to_owned();
         while client.now() < deadline {
             let left = deadline.saturating_sub(client.now());
-            match client.executor.timeout(left, client.barrier(0, group, BarrierStep::Probe)).await {
+            match client
+                .executor
+                .timeout(left, client.call(typed::barrier(0, group, BarrierStep::Probe)))
+                .await
+            {
                 Ok(Err(error)) if error.is_unavailable() => {
                     cause = error.to_string();
                     client.sleep(PAUSE).await;
@@ -64,7 +68,7 @@ pub(super) async fn make(
     tokens: &Barrier<u64>,
     groups: &[GroupId],
 ) -> Result<Barrier<Entries>, String> {
-    let ask = |token: u64, group: GroupId, step: BarrierStep| client.barrier(token, group, step);
+    let ask = |token: u64, group: GroupId, step: BarrierStep| client.call(typed::barrier(token, group, step));
     take_steps(client.executor.as_ref(), &ask, tokens, groups).await
 }
 

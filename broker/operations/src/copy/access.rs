@@ -15,7 +15,7 @@
 
 use serde::Serialize;
 use tidelog_messages::access::Effect;
-use tidelog_messages::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError};
+use tidelog_messages::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError, typed};
 use tidelog_messages::quotas::{QuotaChange, Quotas, Rates};
 use tidelog_state::machine::Catalogue;
 
@@ -48,7 +48,7 @@ impl RestoredAccess {
         item: ArchivedAccess,
     ) -> Result<bool> {
         let name = name_of(&item);
-        let mut restored = client.restore_access(item.clone()).await;
+        let mut restored = client.call(typed::restore_access(item.clone())).await;
         let is_left_out =
             restored.as_ref().map_or_else(|error| error.refusal().is_some(), |is_whole| !is_whole);
         if is_left_out && undo_removals {
@@ -103,8 +103,10 @@ pub(crate) async fn check_revocations(client: &AdminClient, catalogue: &Catalogu
         return Ok(());
     }
     let mut nodes = Vec::new();
-    for member in client.cluster().await?.nodes.iter().filter(|member| member.state != NodeState::Removed) {
-        let status = client.certificates(member.info.node).await?;
+    for member in
+        client.call(typed::cluster()).await?.nodes.iter().filter(|member| member.state != NodeState::Removed)
+    {
+        let status = client.call_node(member.info.node, typed::certificates()).await?;
         if status.own.iter().any(|own| catalogue.revoked().contains_key(&own.id)) {
             nodes.push(format!("node {}", status.node));
         }
@@ -168,7 +170,7 @@ pub(crate) async fn restore_quotas(
     if quotas.is_empty() {
         return Ok(restored);
     }
-    let existing: Quotas = match client.quotas().await {
+    let existing: Quotas = match client.call(typed::quotas()).await {
         Ok(existing) => existing.into_iter().collect(),
         Err(error) => {
             restored.failed_access.push(format!("quotas: {}", why_refused(error)?));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidelog_engine::replica::LogConfig;
 use tidelog_messages::protocol::{
-    ChannelOptions, ChannelStart, ChannelState, ErrorCode, NewChannel, RequestError, SettingInfo,
+    ChannelOptions, ChannelStart, ChannelState, ErrorCode, NewChannel, RequestError, SettingInfo, typed,
 };
 use tidelog_state::channels::settings::{Setting, Settings};
 use tidelog_state::cluster::Replication;
@@ -82,7 +82,7 @@ impl Template {
     /// Leaves the inherited values to the defaults of this cluster where these are equal. A client that may not read the
     /// defaults keeps all values.
     pub(crate) async fn for_cluster(mut self, client: &AdminClient) -> Result<Self, RequestError> {
-        let defaults = match client.settings(&format!("{}*", self.name)).await {
+        let defaults = match client.call(typed::settings(&format!("{}*", self.name))).await {
             Err(error) if error.refusal().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
                 return Ok(self);
             }
@@ -102,7 +102,7 @@ impl Template {
 
     /// Resets the own values of the copy that its source had from defaults, where those of this cluster are equal.
     pub(crate) async fn inherit_again(&self, client: &AdminClient) -> Result<(), RequestError> {
-        let mut own = client.settings(&self.name).await?;
+        let mut own = client.call(typed::settings(&self.name)).await?;
         own.retain(|own| own.is_set && self.is_redundant(&own.name, &own.value));
         let reset: Vec<String> = own.into_iter().map(|own| own.name).collect();
         if reset.is_empty() { Ok(()) } else { configure(client, &self.name, &[], &reset).await }
@@ -132,8 +132,11 @@ impl Template {
         is_copy: bool,
     ) -> Result<Vec<String>> {
         let (name, mut differences) = (&self.name, Vec::new());
-        let own =
-            client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
+        let own = client
+            .call(typed::settings(name))
+            .await?
+            .into_iter()
+            .filter(|setting| setting.is_set && setting.can_change);
         let mut own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
         let is_held = own.get(HELD.0).is_some_and(|value| value == HELD.1);
         let wanted = if is_copy { self.settings(corrects || is_held) } else { self.settings.clone() };
@@ -199,7 +202,7 @@ pub(crate) async fn create(
 ) -> Result<Created> {
     let mut tries = 0;
     loop {
-        let known = client.metadata(Some(vec![template.name.clone()])).await?;
+        let known = client.call(typed::metadata(Some(vec![template.name.clone()]))).await?;
         if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
             let (found, expected) = (channel.partitions.len(), begins.len());
             if found != expected {
@@ -210,7 +213,8 @@ pub(crate) async fn create(
                 });
             }
             let delays = |own: &SettingInfo| own.name == Setting::DeliveryDelay.name() && own.value == "true";
-            if template.has_delays && !client.settings(&template.name).await?.iter().any(delays) {
+            if template.has_delays && !client.call(typed::settings(&template.name)).await?.iter().any(delays)
+            {
                 return Err(OperationError::WithoutDelays { channel: template.name.clone() });
             }
             return Ok(Created { generation: channel.generation, is_new: false });
@@ -232,7 +236,8 @@ pub(crate) async fn create(
         let mut settings = template.settings(true);
         settings.extend(template.is_mirrored.then(|| (READ_ONLY.to_owned(), true.to_string())));
         let options = ChannelOptions { start: ChannelStart::Restored(begins.clone()), settings };
-        match client.create_channel(new, options).await {
+        let answer = client.call(typed::create_channel(new, options)).await;
+        match answer.and_then(|created| Ok(created?.generation)) {
             Ok(generation) => return Ok(Created { generation, is_new: true }),
             Err(error) if tries < TRIES_MAX && may_exist(&error) => {
                 client.sleep(PAUSE).await;

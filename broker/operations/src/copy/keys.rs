@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tidelog_engine::encryption::KeyError;
-use tidelog_messages::protocol::{CopyKeysRequest, Request, RequestError};
+use tidelog_messages::protocol::{CopyKeysRequest, Request, RequestError, typed};
 use tidelog_wire::batch::key_id;
 use tidelog_wire::ids::{Chain, Generation};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
@@ -90,11 +90,15 @@ impl Target {
     /// channel has their keys.
     pub(super) async fn prepared(&self, steps: &[Step]) -> Result<Vec<Step>> {
         let (Some(keys), Some(first)) = (&self.keys, steps.first()) else { return Ok(steps.to_vec()) };
-        let mut before = self.client.chain_of_leader(&self.channel, self.log, first.base).await?;
+        let mut before =
+            self.client.call_leader(&self.channel, self.log, typed::chain_at(self.log, first.base)).await?;
         let (mut is_keyed, mut prepared) = (before != first.before, steps.to_vec());
         if is_keyed || steps.iter().any(|step| step.has_plain_records) {
             let chains = steps.iter().map(|step| step.chain).chain([first.before]).collect();
-            let keyed = self.client.keyed_chains(&self.channel, self.log, chains).await?;
+            let keyed = self
+                .client
+                .call_leader(&self.channel, self.log, typed::keyed_chains(self.log, chains))
+                .await?;
             if is_keyed && keyed.last() != Some(&before) {
                 let why = format!("its chain {} is not that of a copy", chain_text(before));
                 return Err(OperationError::SourceMismatch { log: self.log, offset: first.base, why });
@@ -120,6 +124,10 @@ impl Target {
         if found == chain || self.keys.is_none() {
             return Ok(found == chain);
         }
-        Ok(self.client.keyed_chains(&self.channel, self.log, vec![chain]).await? == [found])
+        Ok(self
+            .client
+            .call_leader(&self.channel, self.log, typed::keyed_chains(self.log, vec![chain]))
+            .await?
+            == [found])
     }
 }

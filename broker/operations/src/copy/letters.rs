@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::BackupLog;
-use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, RequestError};
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, RequestError, typed};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{DEAD_LETTERS, Letter, Queue, QueueKey};
 use tidelog_wire::ids::{Generation, LogId, Offset};
@@ -45,11 +45,12 @@ pub(super) async fn with_earlier_copies(
 async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied> {
     let BackupLog { start, end, chain, .. } = *source;
     let log = client.log(&source.channel, source.log.partition).await.ok()?;
-    let keys = SourceKeys::new(&[], client.master_keys().await.ok()?.as_ref()).ok()?;
+    let keys = SourceKeys::new(&[], client.call(typed::master_keys()).await.ok()?.as_ref()).ok()?;
     let target =
         Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true, keys };
     target.check_prefix(History { end, chain }).await.ok()?;
-    let first = client.offset_at(&source.channel, log, OffsetSpec::Earliest).await.ok()?;
+    let first =
+        client.call_leader(&source.channel, log, typed::offset_at(log, OffsetSpec::Earliest)).await.ok()?;
     (first <= start).then_some(Copied {
         channel: target.channel,
         log,
@@ -130,7 +131,7 @@ pub(super) async fn unprotected(
 
 /// Whether `group` certainly has queues here, and this dead-letter channel.
 async fn protects(client: &AdminClient, group: &str, channel: &str) -> bool {
-    let Ok(Some(found)) = client.share_group(group).await else { return false };
+    let Ok(Some(found)) = client.call(typed::share_group(group)).await else { return false };
     let is_target = found.settings.iter().any(|own| own.name == DEAD_LETTERS && own.value == channel);
     is_target && !(found.queues.is_empty() && found.unknown.is_empty())
 }
@@ -141,9 +142,9 @@ pub(super) async fn relink(
     group: &str,
     copies: &[(LogId, Letter)],
 ) -> Result<Vec<String>, RequestError> {
-    let Some(found) = client.share_group(group).await? else { return Ok(Vec::new()) };
+    let Some(found) = client.call(typed::share_group(group)).await? else { return Ok(Vec::new()) };
     let mut failures = Vec::new();
-    for channel in client.metadata(None).await?.channels {
+    for channel in client.call(typed::metadata(None)).await?.channels {
         let place = |log: LogId| {
             format!("share group {group}, channel `{}`, partition {}", channel.name, log.partition)
         };
@@ -154,9 +155,14 @@ pub(super) async fn relink(
             if queue.dead_letters == 0 && queue.unfinished() == queue.ready {
                 continue;
             }
-            let left =
-                repeated(client, || client.relink_letters(group, &channel.name, queue.log, copies.to_vec()))
-                    .await?;
+            let left = repeated(client, || {
+                client.call_leader(
+                    &channel.name,
+                    queue.log,
+                    typed::relink_letters(group, queue.log, copies.to_vec()),
+                )
+            })
+            .await?;
             failures.extend((left > 0).then(|| {
                 format!(
                     "{}: {left} dead letters still depend on a deleted channel, and a retry would drop them. Restore that \

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidelog_archive::BackupLog;
-use tidelog_messages::protocol::{Commit, ConsumerRequest, Request, RequestError};
+use tidelog_messages::protocol::{Commit, ConsumerRequest, Request, RequestError, typed};
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::groups::{CommittedLog, CommittedOffset, ConsumerGroup};
 use tidelog_state::logs::Marks;
@@ -46,11 +46,17 @@ pub(crate) async fn set_positions(
             positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
         {
             let Some(Copied { channel, log: here, offsets, .. }) = logs.get(log) else { continue };
-            let known = client.cursors(channel, *here).await?;
+            let known = client.call_leader(channel, *here, typed::cursors(*here, None)).await?;
             for (name, offset) in
                 cursors.iter().filter(|(name, _)| !known.iter().any(|known| known.name == **name))
             {
-                client.set_cursor(channel, *here, name, (*offset).min(offsets.end)).await?;
+                client
+                    .call_leader(
+                        channel,
+                        *here,
+                        typed::set_cursor(*here, name, Some((*offset).min(offsets.end))),
+                    )
+                    .await?;
                 set.cursors += 1;
             }
         }

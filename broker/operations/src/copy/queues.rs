@@ -25,7 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tidelog_archive::BackupLog;
-use tidelog_messages::protocol::{ChannelState, QueueInfo, QueueRequest, RequestError, ShareGroupInfo};
+use tidelog_messages::protocol::{
+    ChannelState, QueueInfo, QueueRequest, RequestError, ShareGroupInfo, typed,
+};
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
@@ -137,7 +139,7 @@ pub(super) async fn set_queues(
         format!("a share group of channel `{name}` that the saved list of share groups does not have")
     }));
     let Some(catalogue) = catalogue else { return Ok(CopiedQueues::default()) };
-    let mut here = if scope.is_own { client.metadata(None).await?.channels } else { Vec::new() };
+    let mut here = if scope.is_own { client.call(typed::metadata(None)).await?.channels } else { Vec::new() };
     here.retain(|channel| channel.state == ChannelState::Active);
     let originals = here.iter().map(|channel| channel.generation).collect();
     let all_copies = with_earlier_copies(client, &saved, copies, backed_up).await;
@@ -147,7 +149,7 @@ pub(super) async fn set_queues(
     let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
     // A source without share groups needs no permission for those of this cluster.
     let is_empty = groups.is_empty() && with_letters.is_empty();
-    for found in if is_empty { Vec::new() } else { client.share_groups().await? } {
+    for found in if is_empty { Vec::new() } else { client.call(typed::share_groups()).await? } {
         to_relink.extend(with_letters.remove_entry(&found.name));
         groups.entry(found.name).and_modify(|group| group.set_existing(found.channels));
     }
@@ -340,7 +342,7 @@ impl Group {
                 Err(error) => outcome.fail(name, channel, &error.to_string()),
             }
         }
-        let Some(found) = client.share_group(name).await? else {
+        let Some(found) = client.call(typed::share_group(name)).await? else {
             if outcome.failures.is_empty() {
                 outcome.failures.push(format!("share group {name}: somebody has deleted it meanwhile"));
             }
@@ -407,8 +409,10 @@ async fn copy_queues(
         let (client, group, channel) = (client.clone(), group.to_owned(), channel.to_owned());
         async move {
             let Some((log, encoded)) = copy else { return Ok::<_, RequestError>(None) };
-            let is_replaced =
-                repeated(&client, || client.restore_queue(&group, &channel, log, encoded.clone())).await?;
+            let is_replaced = repeated(&client, || {
+                client.call_leader(&channel, log, typed::restore_queue(&group, log, encoded.clone()))
+            })
+            .await?;
             Ok((!is_replaced).then_some(log))
         }
     };
@@ -429,7 +433,9 @@ async fn check_kept(
     }
     let (mut lacking, mut from) = (saved.fitted.given_up_below(found), Offset::ZERO);
     while let Some(first) = lacking.range(from..).next().copied() {
-        let listed = client.dead_letters(group, channel, saved.log, first).await?;
+        let listed = client
+            .call_leader(channel, saved.log, typed::dead_letters(group, saved.log, first, u32::MAX, false))
+            .await?;
         let Some(last) = listed.last() else { break };
         from = last.offset.plus(1);
         for dead in &listed {
@@ -543,7 +549,7 @@ async fn resume_retention(
     if wanted.as_deref() == Some(HELD.1) {
         return Ok(false);
     }
-    let own = client.settings(name).await?;
+    let own = client.call(typed::settings(name)).await?;
     let is_held = own.iter().any(|own| own.is_set && (own.name.as_str(), own.value.as_str()) == HELD);
     if is_held && !is_waiting {
         let reset = Vec::from_iter(wanted.is_none().then(|| HELD.0.to_owned()));

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_messages::protocol::{ChannelInfo, OffsetSpec};
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, typed};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 
 use super::{History, SourceKeys, chain_text};
@@ -56,7 +56,10 @@ pub(crate) struct Target {
 impl Target {
     /// The log end, as the leader knows it.
     pub(crate) async fn end(&self) -> Result<Offset> {
-        Ok(self.client.offset_at(&self.channel, self.log, OffsetSpec::Latest).await?)
+        Ok(self
+            .client
+            .call_leader(&self.channel, self.log, typed::offset_at(self.log, OffsetSpec::Latest))
+            .await?)
     }
 
     /// Waits until the replicas have the records below `end`, and checks that their chain there proves `chain`.
@@ -88,7 +91,7 @@ impl Target {
                 if compared.contains(&node) {
                     continue;
                 }
-                match self.client.chain_at(node, self.log, end).await {
+                match self.client.call_node(node, typed::chain_at(self.log, end)).await {
                     Ok(found) if found == chain => compared.push(node),
                     Ok(found) if compared.is_empty() && Box::pin(self.proves(found, chain)).await? => {
                         chain = found;
@@ -116,7 +119,7 @@ impl Target {
         let leader =
             info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
         let Some(node) = leader else { return self.prove(end, chain, Of::Leader).await.map(drop) };
-        match self.client.chain_at(node, self.log, end).await {
+        match self.client.call_node(node, typed::chain_at(self.log, end)).await {
             Ok(found) if Box::pin(self.proves(found, chain)).await? => Ok(()),
             Ok(found) => Err(self.other(end, chain, found, node)),
             Err(error) if error.refusal().is_some() => {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tidelog_messages::protocol::{
     JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, RequestError, Retry,
-    TailDestination, as_cause,
+    TailDestination, as_cause, typed,
 };
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::wide;
@@ -144,7 +144,13 @@ impl Command<'_> {
             // A node keeps the error of a job, so each attempt has a number of its own.
             let job =
                 MirrorJob { run: self.run.wrapping_mul(ATTEMPTS).wrapping_add(failures), work: work.clone() };
-            match self.client.mirror_job(self.name, job, log, node).await {
+            let request = typed::mirror_job(self.name, job);
+            let progress = match (node, log) {
+                (Some(node), _) => self.client.call_node(node, request).await,
+                (None, Some((channel, log))) => self.client.call_leader(channel, log, request).await,
+                (None, None) => self.client.call(request).await,
+            };
+            match progress {
                 Ok(JobProgress::Running(on)) => node = Some(on),
                 Err(error)
                     if failures + 1 < ATTEMPTS

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_messages::protocol::{
-    CopyState, MirrorAnswer, MirrorProblem, MirrorRequest, MirrorStatus, RequestError, RequestErrorKind,
-    unexpected_answer,
+    CopyState, MirrorAnswer, MirrorProblem, MirrorRequest, MirrorStatus, Outcome, RequestError,
+    UnexpectedAnswer, typed,
 };
 
 use crate::AdminClient;
@@ -50,7 +50,7 @@ pub async fn promote(
     let (deadline, mut seen) = (client.now().saturating_add(wait), None);
     loop {
         let request = MirrorRequest::Promote { name: name.to_owned(), topics: topics.to_vec(), seen };
-        let answer = client.mirrors(request).await?;
+        let answer = client.call(typed::mirror(request)).await?;
         if let MirrorAnswer::Quiet { seen: hash } = answer {
             seen = Some(hash);
             client.sleep(QUIET).await;
@@ -80,7 +80,7 @@ pub async fn failover(
 ) -> Result<MirrorStatus> {
     let request =
         MirrorRequest::Failover { name: name.to_owned(), topics: topics.to_vec(), gap, accept_loss };
-    let status = status_in(client.mirrors(request).await?)?;
+    let status = status_in(client.call(typed::mirror(request)).await?)?;
     if accept_loss { finish(client, status, topics).await } else { Ok(status) }
 }
 
@@ -88,12 +88,7 @@ fn status_in(answer: MirrorAnswer) -> Result<MirrorStatus> {
     if let MirrorAnswer::Promoted(status) = answer {
         return Ok(*status);
     }
-    Err(RequestError {
-        kind: RequestErrorKind::MayHaveCommitted,
-        message: unexpected_answer(None, "Mirror"),
-        reply: None,
-    }
-    .into())
+    Err(RequestError::from(UnexpectedAnswer { what: "Mirror", outcome: Outcome::Unknown }).into())
 }
 
 /// Waits until each channel of `status` has reported that it is writable.
@@ -109,13 +104,9 @@ async fn finish(client: &AdminClient, mut status: MirrorStatus, topics: &[String
             return Err(OperationError::PromotionUnfinished { channel, others });
         }
         client.sleep(FINISH_PAUSE).await;
-        let request = MirrorRequest::Status {
-            name: Some(status.name.clone()),
-            topics: topics.to_vec(),
-            partitions: true,
-        };
+        let request = typed::mirror_status(Some(status.name.clone()), topics.to_vec(), true);
         // An error would say that nothing was done. A node that lags may not know all the channels.
-        if let Ok(MirrorAnswer::Status(mut all)) = client.mirrors(request).await
+        if let Ok(mut all) = client.call(request).await
             && let Some(mut newer) = all.pop()
         {
             newer.channels.retain(|channel| decided.contains(&channel.generation));

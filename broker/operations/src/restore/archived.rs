@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidelog_archive::{Absent, Archive, Manifest, salvage};
-use tidelog_messages::protocol::{ChannelInfo, OffsetSpec};
+use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, typed};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::plan::{SavedChannel, SavedLog};
@@ -145,8 +145,11 @@ impl Copier {
         let (compared, chain) = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
         let is_empty = *found_start == end && *resumed_at == end;
-        let start =
-            if is_empty { end } else { self.client.trim(&channel, target.log, first).await?.min(end) };
+        let start = if is_empty {
+            end
+        } else {
+            self.client.call_leader(&channel, target.log, typed::trim(target.log, first)).await?.min(end)
+        };
         // The cluster of the archive may still run, and its retention may have removed segments meanwhile, but
         // none of a backup.
         let now = if missing.is_empty() || saved.ends_at_known {
@@ -262,7 +265,10 @@ impl Copier {
 /// The offsets of a partition that exists. Refuses one that starts below the archived records: the restore would trim
 /// it, and it may have the only copy.
 async fn existing(target: &Target, saved: &SavedLog) -> Result<Range<Offset>> {
-    let found = target.client.offset_at(&target.channel, target.log, OffsetSpec::Earliest).await?;
+    let found = target
+        .client
+        .call_leader(&target.channel, target.log, typed::offset_at(target.log, OffsetSpec::Earliest))
+        .await?;
     let (expected, _) = saved.begin();
     if found < expected {
         let (channel, partition) = (target.channel.clone(), target.log.partition.get());

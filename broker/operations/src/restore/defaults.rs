@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_messages::protocol::SettingInfo;
+use tidelog_messages::protocol::{SettingInfo, typed};
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::machine::Catalogue;
 
@@ -50,7 +50,7 @@ impl<'a> Defaults<'a> {
     }
 
     async fn set_all(&mut self, copies: &BTreeSet<String>) -> Result<()> {
-        let existing = self.client.metadata(None).await?.channels;
+        let existing = self.client.call(typed::metadata(None)).await?.channels;
         let mut all: Vec<(&'a str, &'a Settings)> = self.catalogue.defaults().collect();
         self.missing.clear();
         // A longer prefix comes first, because it hides the values of a shorter one.
@@ -83,7 +83,7 @@ impl<'a> Defaults<'a> {
         copies: &BTreeSet<String>,
     ) -> Result<Option<String>> {
         let (pattern, set) = (format!("{prefix}*"), as_text(settings));
-        let known = self.client.settings(&pattern).await?;
+        let known = self.client.call(typed::settings(&pattern)).await?;
         let is_set = |(name, value): &(String, String)| {
             known.iter().any(|known| known.is_set && (&known.name, &known.value) == (name, value))
         };
@@ -93,7 +93,8 @@ impl<'a> Defaults<'a> {
         }
         let mut obstacle = None;
         for channel in &existing {
-            let (found, is_copy) = (self.client.settings(channel).await?, copies.contains(channel));
+            let (found, is_copy) =
+                (self.client.call(typed::settings(channel)).await?, copies.contains(channel));
             let changes = |known: &SettingInfo| {
                 !known.is_set
                     && set.iter().any(|(name, value)| *name == known.name && *value != known.value)

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tidelog_archive::ListedKeys;
 use tidelog_engine::encryption::KeyError;
-use tidelog_messages::protocol::{KeyAnswer, KeyRequest};
+use tidelog_messages::protocol::{KeyAnswer, KeyRequest, typed};
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::machine::Catalogue;
@@ -77,11 +77,11 @@ impl Found {
 
 /// Asks the cluster to store the key files of its live channels again. If that fails, the restore names what it still lacks.
 async fn store_key_files(client: &AdminClient) {
-    let status = client.keys(None, KeyRequest::Status { with_archive: false }).await;
+    let status = client.call(typed::keys(KeyRequest::Status { with_archive: false })).await;
     if let Ok(KeyAnswer::Status(status)) = status
         && let Some(master) = status.current
     {
-        drop(client.keys(None, KeyRequest::Finish { master }).await);
+        drop(client.call(typed::keys(KeyRequest::Finish { master })).await);
     }
 }
 
@@ -96,7 +96,7 @@ impl Source {
         is_own: bool,
         restored: &mut Restored,
     ) -> Result<Option<Arc<SourceKeys>>> {
-        let given = client.master_keys().await?;
+        let given = client.call(typed::master_keys()).await?;
         // Then the catalogue is newer than all records.
         let is_exact = self.backup.is_some() && restored.missing.is_empty();
         let owners: Vec<Generation> =

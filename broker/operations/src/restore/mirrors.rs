@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::protocol::{
-    ConsumerRequest, MirrorRequest, MirrorState, OFFSETS_PER_REQUEST_MAX, Request, RequestError, RestoredCopy,
+    ConsumerRequest, MirrorRequest, MirrorState, OFFSETS_PER_REQUEST_MAX, Request, RequestError,
+    RestoredCopy, typed,
 };
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::machine::Catalogue;
@@ -100,19 +101,15 @@ async fn restore_one(
     request: MirrorRequest,
     logs: &[(&RestoredLog, &Link)],
 ) -> Result<(), RequestError> {
-    client.mirrors(request).await?;
+    client.call(typed::mirror(request)).await?;
     let mut copies = BTreeMap::new();
     for (log, _) in logs {
         let known = marks(state, log.from);
         let is_unproven = known.is_none_or(|known| known.unproven.is_some()) || !log.lost.is_empty();
         let MirrorMarks { source_end, complete_at, halt, .. } = known.cloned().unwrap_or_default();
         let halt = halt.map(|halt| (halt.code, halt.message));
-        client
-            .restore_copy(
-                &log.channel,
-                RestoredCopy { log: log.log, source_end, complete_at, is_unproven, halt },
-            )
-            .await?;
+        let copy = RestoredCopy { log: log.log, source_end, complete_at, is_unproven, halt };
+        client.call_leader(&log.channel, log.log, typed::mirror(MirrorRequest::RestoreCopy(copy))).await?;
         copies.insert(log.from, log.log);
     }
     for positions in &state.positions {

@@ -2,19 +2,17 @@
 
 use tidelog_broker::{Broker, Principal};
 use tidelog_messages::access::{Acl, Effect, InvalidAccess, Operation};
-use tidelog_messages::protocol::{AccessRequest, Answer, Request};
+use tidelog_messages::protocol::{AccessRequest, Request, typed};
 use tidelog_tls::scram;
 
-use super::call;
+use super::{call, change};
 use crate::caller::HttpCaller;
-use crate::problem::Problem;
 use tidelog_server::session::PASSWORD_BYTES_MAX;
+use crate::problem::Problem;
 
 /// The names of all users.
 pub(crate) async fn users(caller: &HttpCaller) -> Result<Vec<String>, Problem> {
-    let answer = access(&*caller.acting()?, AccessRequest::Users).await?;
-    let Answer::Users(users) = answer else { return Err(Problem::unexpected()) };
-    Ok(users)
+    call(&*caller.acting()?, typed::users()).await
 }
 
 /// Adds a user, or changes a password. The logins with the old one end.
@@ -29,11 +27,10 @@ pub(crate) async fn set_user(caller: &HttpCaller, name: &str, password: &str) ->
         return Err(Problem::malformed(format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")));
     }
     // This also checks the permission, before any work.
-    let answer = access(&broker, AccessRequest::SaltCluster).await?;
-    let Answer::SaltCluster(cluster) = answer else { return Err(Problem::unexpected()) };
+    let cluster = call(&broker, typed::salt_cluster()).await?;
     let (user, password) = (name.to_owned(), password.to_owned());
     let keys = caller.state().logins.hash(move || scram::user_keys(cluster, &user, &password)).await?;
-    access(&broker, AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await.map(drop)
+    access(&broker, AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await
 }
 
 /// Removes a user and the permissions of this user.
@@ -42,14 +39,12 @@ pub(crate) async fn remove_user(caller: &HttpCaller, name: &str) -> Result<(), P
     if !users(caller).await?.iter().any(|user| user == name) {
         return Err(Problem::missing(format!("user `{name}`")));
     }
-    access(&*caller.acting()?, AccessRequest::RemoveUser { name: name.to_owned() }).await.map(drop)
+    access(&*caller.acting()?, AccessRequest::RemoveUser { name: name.to_owned() }).await
 }
 
 /// All rules.
 pub(crate) async fn permissions(caller: &HttpCaller) -> Result<Vec<Acl>, Problem> {
-    let answer = access(&*caller.acting()?, AccessRequest::Acls).await?;
-    let Answer::Acls(rules) = answer else { return Err(Problem::unexpected()) };
-    Ok(rules)
+    call(&*caller.acting()?, typed::acls()).await
 }
 
 /// Reads a rule from texts as in `tidelog acl add`: `user:alice`, `read,write`, `channel:orders-*`.
@@ -72,7 +67,7 @@ pub(crate) fn parse_rule(
 
 /// Adds operations to a rule, which allows or denies them.
 pub(crate) async fn add_rule(caller: &HttpCaller, rule: Acl) -> Result<(), Problem> {
-    access(&*caller.acting()?, AccessRequest::Allow(rule)).await.map(drop)
+    access(&*caller.acting()?, AccessRequest::Allow(rule)).await
 }
 
 /// Takes operations away from a rule. Fails if there is no such rule.
@@ -81,9 +76,9 @@ pub(crate) async fn withdraw(caller: &HttpCaller, rule: Acl) -> Result<(), Probl
     if !permissions(caller).await?.iter().any(is_same) {
         return Err(Problem::missing(rule.key().to_string()));
     }
-    access(&*caller.acting()?, AccessRequest::Withdraw(rule)).await.map(drop)
+    access(&*caller.acting()?, AccessRequest::Withdraw(rule)).await
 }
 
-async fn access(broker: &Broker, request: AccessRequest) -> Result<Answer, Problem> {
-    call(broker, Request::Access(request)).await
+async fn access(broker: &Broker, request: AccessRequest) -> Result<(), Problem> {
+    change(broker, Request::Access(request)).await
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use tidelog_broker::{Broker, BrokerError, SettingChange};
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, LogStarts, NewChannel, OffsetSpec,
-    Request, SettingInfo, UsageAnswer, UsageRequest,
+    ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, LogStarts, NewChannel, OffsetSpec, Request,
+    SettingInfo, typed,
 };
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
@@ -82,24 +82,21 @@ pub(crate) async fn channel(caller: &HttpCaller, name: &str) -> Result<ChannelDe
         if broker.check(Operation::DescribeConfigs, ResourceKind::Channel, name).is_err() {
             return Ok(None);
         }
-        let answer = call(&broker, Request::Settings { channel: name.to_owned() }).await?;
-        let Answer::Settings(settings) = answer else { return Err(Problem::unexpected()) };
-        Ok(Some(settings))
+        call(&broker, typed::settings(name)).await.map(Some)
     };
-    let starts = Box::pin(broker.monitoring().usage(UsageRequest::Starts { channel: name.to_owned() }));
+    let starts = broker.ask_here(typed::log_starts(name));
     let (settings, mut usage, starts) = tokio::join!(settings, usage(&broker), starts);
-    let starts = if let Ok(UsageAnswer::Starts(starts)) = starts { starts } else { Vec::new() };
+    let starts = starts.unwrap_or_default();
     Ok(ChannelDetail { info, usage: take_usage(&mut usage, name), settings: settings?, starts })
 }
 
 /// Creates a channel, and returns its generation once it takes records.
 pub(crate) async fn create_channel(caller: &HttpCaller, draft: ChannelDraft) -> Result<Generation, Problem> {
     let ChannelDraft { name, partitions, replicas, settings } = draft;
-    let channels = vec![NewChannel { name, partitions, replicas, segment_bytes: None }];
+    let new = NewChannel { name, partitions, replicas, segment_bytes: None };
     let options = ChannelOptions { start: ChannelStart::Continue, settings: settings.into_iter().collect() };
-    let answer = call(&*caller.acting()?, Request::CreateChannels { channels, options }).await?;
-    let Answer::ChannelsCreated(mut created) = answer else { return Err(Problem::unexpected()) };
-    Ok(created.pop().ok_or_else(|| Problem::bug("no channel"))??.generation)
+    let created = call(&*caller.acting()?, typed::create_channel(new, options)).await?;
+    Ok(created?.generation)
 }
 
 /// Changes the number of partitions of a channel, and then its settings.
@@ -123,16 +120,14 @@ pub(crate) async fn delete_channel(
     generation: Generation,
 ) -> Result<(), Problem> {
     let request = Request::DeleteChannel { name: name.to_owned(), generation: Some(generation) };
-    call(&*caller.acting()?, request).await.map(drop)
+    super::change(&*caller.acting()?, request).await
 }
 
 /// Deletes the records of one partition before the offset `to`. Returns the new log start.
 pub(crate) async fn trim(caller: &HttpCaller, name: &str, log: LogId, to: Offset) -> Result<Offset, Problem> {
     let broker = caller.acting()?;
     let log = log_of(&find_channel(&broker, name, Some(log.generation)).await?, log.partition)?;
-    let answer = call(&broker, Request::Trim { log, to }).await?;
-    let Answer::Trimmed { log_start } = answer else { return Err(Problem::unexpected()) };
-    Ok(log_start)
+    call(&broker, typed::trim(log, to)).await
 }
 
 /// The channel with this name, which must have the generation `seen` if that is given.
@@ -177,9 +172,7 @@ pub(super) fn log_of(channel: &ChannelInfo, partition: Partition) -> Result<LogI
 
 /// The high watermark, from the leader.
 pub(super) async fn log_end(broker: &Broker, log: LogId) -> Result<Offset, Problem> {
-    let answer = call(broker, Request::OffsetAt { log, at: OffsetSpec::Latest, any_replica: false }).await?;
-    let Answer::Offset { offset } = answer else { return Err(Problem::unexpected()) };
-    Ok(offset)
+    call(broker, typed::offset_at(log, OffsetSpec::Latest)).await
 }
 
 pub(crate) fn channel_names(broker: &Broker) -> Result<ChannelNames, Problem> {
@@ -189,8 +182,7 @@ pub(crate) fn channel_names(broker: &Broker) -> Result<ChannelNames, Problem> {
 
 /// Sizes and rates by name. A list is useful without them, so an error only makes them unknown.
 async fn usage(broker: &Broker) -> BTreeMap<String, ChannelUsage> {
-    let Ok(UsageAnswer::Channels(all)) = Box::pin(broker.monitoring().usage(UsageRequest::Channels)).await
-    else {
+    let Ok(all) = broker.ask_here(typed::channel_usage()).await else {
         return BTreeMap::new();
     };
     all.into_iter().map(|usage| (usage.name.clone(), usage)).collect()

@@ -1,8 +1,6 @@
 //! The name of the cluster, its connections, and the readers of a channel.
 
-use tidelog_messages::protocol::{
-    ChannelReaders, ConnectionFilter, ConnectionList, UsageAnswer, UsageRequest,
-};
+use tidelog_messages::protocol::{ChannelReaders, ConnectionFilter, ConnectionList, typed};
 use tidelog_wire::cluster_name::ClusterName;
 
 use super::may_see_users;
@@ -22,18 +20,14 @@ pub(crate) async fn connections(
     filter: ConnectionFilter,
 ) -> Result<ConnectionList, Problem> {
     let broker = if caller.name().is_some() { caller.viewing()? } else { caller.acting()? };
-    let answer = Box::pin(broker.monitoring().usage(UsageRequest::Connections(filter))).await?;
-    let UsageAnswer::Connections(list) = answer else { return Err(Problem::unexpected()) };
-    Ok(list)
+    Ok(broker.ask_here(typed::connections(filter)).await?)
 }
 
 /// Who reads a channel. The connections are only counted for a caller who may not list them.
 pub(crate) async fn channel_readers(caller: &HttpCaller, channel: &str) -> Result<ChannelReaders, Problem> {
-    let request = UsageRequest::Readers { channel: channel.to_owned() };
-    let answer = Box::pin(caller.viewing()?.monitoring().usage(request)).await?;
-    let UsageAnswer::Readers(mut found) = answer else { return Err(Problem::unexpected()) };
+    let mut found = caller.viewing()?.ask_here(typed::readers(channel)).await?;
     if !may_see_users(caller) {
         found.clients.clear();
     }
-    Ok(*found)
+    Ok(found)
 }

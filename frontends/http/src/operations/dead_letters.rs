@@ -6,10 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, QueueAnswer, QueueRequest,
-    Request,
-};
+use tidelog_messages::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, typed};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::lengths::{narrow, wide};
 
@@ -164,9 +161,7 @@ async fn settle(
     action: DeadLetterAction,
     settled: &mut SettledLetters,
 ) -> Result<(), Problem> {
-    let request = QueueRequest::Settle { group: group.to_owned(), log, offsets, action };
-    let answer = call(broker, Request::Queues(request)).await?;
-    let Answer::Queues(QueueAnswer::Settled(part)) = answer else { return Err(Problem::unexpected()) };
+    let part = call(broker, typed::settle_dead_letters(group, log, offsets, action)).await?;
     settled.done += wide(part.done.len());
     settled.gone += wide(part.gone.len());
     Ok(())
@@ -180,11 +175,6 @@ async fn read(
     count: usize,
     with_reports: bool,
 ) -> Result<Vec<DeadLetterInfo>, Problem> {
-    let (group, count) = (group.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
-    let request = QueueRequest::DeadLetters { group, log, from, count, with_reports };
-    let answer = call(broker, Request::Queues(request)).await?;
-    let Answer::Queues(QueueAnswer::DeadLetters(page)) = answer else {
-        return Err(Problem::unexpected());
-    };
-    Ok(page)
+    let count = u32::try_from(count).unwrap_or(u32::MAX);
+    call(broker, typed::dead_letters(group, log, from, count, with_reports)).await
 }

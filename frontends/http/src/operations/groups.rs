@@ -11,14 +11,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
 use tidelog_messages::protocol::{
-    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, Request, UsageAnswer, UsageRequest,
+    ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, Request, typed,
 };
 use tidelog_operations::AdminClient;
 use tidelog_operations::reset_offsets::{self, Kind, Plan, PlannedOffset, Reset, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
-use super::call;
 use super::channels::{channel_names, find_channel, log_end, log_of};
+use super::{call, change};
 use crate::caller::HttpCaller;
 use crate::problem::{Problem, Refusal};
 
@@ -62,18 +62,16 @@ pub(crate) struct ResetStep {
 
 /// The consumer groups that the caller may see, with their lag.
 pub(crate) async fn groups(caller: &HttpCaller) -> Result<GroupLags, Problem> {
-    let answer = Box::pin(caller.viewing()?.monitoring().usage(UsageRequest::Groups)).await?;
-    let UsageAnswer::Groups(groups) = answer else { return Err(Problem::unexpected()) };
-    Ok(groups)
+    Ok(caller.viewing()?.ask_here(typed::group_lags()).await?)
 }
 
 /// One consumer group with its members and its lag.
 pub(crate) async fn group(caller: &HttpCaller, name: &str) -> Result<GroupDetail, Problem> {
     let broker = caller.viewing()?;
-    let lag = Box::pin(broker.monitoring().usage(UsageRequest::Group { name: name.to_owned() }));
+    let lag = broker.ask_here(typed::group_lag(name));
     let (info, lag) = tokio::join!(describe(&broker, name), lag);
     let info = info?.ok_or_else(|| no_group(name))?;
-    let lag = if let Ok(UsageAnswer::Group(lag)) = lag { lag.map(|lag| *lag) } else { None };
+    let lag = lag.unwrap_or_default();
     let read: BTreeSet<Generation> =
         info.partitions.iter().map(|partition| partition.log.generation).collect();
     let mut channels = channel_names(&broker)?;
@@ -157,14 +155,11 @@ pub(crate) async fn delete_group(caller: &HttpCaller, name: &str) -> Result<(), 
     let broker = caller.acting()?;
     // The broker does not report a missing group, so that a client can repeat the request.
     describe(&broker, name).await?.ok_or_else(|| no_group(name))?;
-    call(&broker, Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() })).await.map(drop)
+    change(&broker, Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() })).await
 }
 
 pub(super) async fn describe(broker: &Broker, name: &str) -> Result<Option<ConsumerGroupInfo>, Problem> {
-    let answer =
-        call(broker, Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() })).await?;
-    let Answer::ConsumerGroup(group) = answer else { return Err(Problem::unexpected()) };
-    Ok(group.map(|group| *group))
+    call(broker, typed::consumer_group(name)).await
 }
 
 fn no_group(name: &str) -> Problem {

@@ -1,9 +1,7 @@
 //! The state of mirrors, and their pauses. Everything that reaches a source is left to the command line.
 
 use tidelog_broker::Broker;
-use tidelog_messages::protocol::{
-    Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request, UsageAnswer, UsageRequest,
-};
+use tidelog_messages::protocol::{MirrorRequest, MirrorStatus, TypedRequest, typed};
 use tidelog_wire::codes::Code;
 
 use super::call;
@@ -32,23 +30,18 @@ async fn status(
     name: Option<String>,
     partitions: bool,
 ) -> Result<Vec<MirrorStatus>, Problem> {
-    let answer =
-        ask(&*caller.viewing()?, MirrorRequest::Status { name, topics: Vec::new(), partitions }).await?;
-    let MirrorAnswer::Status(all) = answer else { return Err(Problem::unexpected()) };
-    Ok(all)
+    ask(&*caller.viewing()?, typed::mirror_status(name, Vec::new(), partitions)).await
 }
 
 /// Pauses or resumes a mirror.
 pub(crate) async fn pause_mirror(caller: &HttpCaller, name: String, paused: bool) -> Result<(), Problem> {
-    ask(&*caller.acting()?, MirrorRequest::Pause { name, paused }).await.map(drop)
+    ask(&*caller.acting()?, typed::change_mirror(MirrorRequest::Pause { name, paused })).await.map(drop)
 }
 
-async fn ask(broker: &Broker, request: MirrorRequest) -> Result<MirrorAnswer, Problem> {
-    match call(broker, Request::Mirror(Box::new(request))).await {
-        Ok(Answer::Mirror(answer)) => Ok(*answer),
-        Ok(_) => Err(Problem::unexpected()),
+async fn ask<T>(broker: &Broker, request: TypedRequest<T>) -> Result<T, Problem> {
+    match call(broker, request).await {
         Err(problem) if problem.code == Some(UNKNOWN_MIRROR) => Err(Problem::missing("such mirror")),
-        Err(problem) => Err(problem),
+        answer => answer,
     }
 }
 
@@ -56,7 +49,5 @@ async fn ask(broker: &Broker, request: MirrorRequest) -> Result<MirrorAnswer, Pr
 pub(crate) async fn unwritable_channels(
     caller: &HttpCaller,
 ) -> Result<Vec<(String, Option<String>)>, Problem> {
-    let answer = call(&*caller.viewing()?, Request::Usage(UsageRequest::Unwritable)).await?;
-    let Answer::Usage(UsageAnswer::Unwritable(all)) = answer else { return Err(Problem::unexpected()) };
-    Ok(all)
+    call(&*caller.viewing()?, typed::unwritable_channels()).await
 }

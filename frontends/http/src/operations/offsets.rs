@@ -12,7 +12,7 @@ use tidelog_messages::protocol::{
 use tidelog_wire::ids::{Generation, Offset, Partition};
 use tidelog_wire::lengths::narrow;
 
-use super::call;
+use super::change;
 use super::channels::{find_channel, log_end, log_of};
 use super::groups::describe;
 use crate::caller::HttpCaller;
@@ -94,7 +94,7 @@ pub(crate) async fn commit(
     }
     for (number, part) in offsets.chunks(OFFSETS_PER_REQUEST_MAX).enumerate() {
         let request = ConsumerRequest::CommitOffsets { name: group.to_owned(), offsets: part.to_vec() };
-        let Err(problem) = call(&broker, Request::Consumers(request)).await else { continue };
+        let Err(problem) = change(&broker, Request::Consumers(request)).await else { continue };
         let (done, all) = (number * OFFSETS_PER_REQUEST_MAX, offsets.len());
         return Err(if done > 0 {
             Refusal::PartlyReset { done, all, cause: problem.message }.into()

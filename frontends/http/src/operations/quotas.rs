@@ -3,7 +3,6 @@
 use tidelog_messages::protocol::{AccessRequest, Request};
 use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 
-use super::call;
 use crate::caller::HttpCaller;
 use crate::problem::Problem;
 
@@ -35,5 +34,5 @@ pub(crate) async fn remove_quota(caller: &HttpCaller, entity: Entity) -> Result<
 async fn replace(caller: &HttpCaller, entity: Entity, rates: Rates) -> Result<(), Problem> {
     let change = Box::new(QuotaChange::replace(entity, rates));
     let request = Request::Access(AccessRequest::ChangeQuota { change, dry_run: false });
-    call(&*caller.acting()?, request).await.map(drop)
+    super::change(&*caller.acting()?, request).await
 }

@@ -8,10 +8,7 @@
 mod tests;
 
 use tidelog_broker::{Broker, BrokerError, Isolation};
-use tidelog_messages::protocol::{
-    Answer, BrowsedRecord, LogBounds, OffsetSpec, RecordFilter, Request, Scan, ScanItem, SearchAnswer,
-    SearchRequest,
-};
+use tidelog_messages::protocol::{BrowsedRecord, LogBounds, OffsetSpec, RecordFilter, Scan, ScanItem, typed};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 
 use super::call;
@@ -99,8 +96,7 @@ async fn read_page(broker: &Broker, log: LogId, query: RecordQuery) -> Result<Re
         bytes_max: u32::MAX,
         record_bytes_max: VALUE_BYTES_MAX / query.count,
     };
-    let answer = call(broker, Request::Search(SearchRequest::Scan(Box::new(scan)))).await?;
-    let Answer::Search(SearchAnswer::Scanned(scanned)) = answer else { return Err(Problem::unexpected()) };
+    let scanned = call(broker, typed::scan(scan)).await?;
     for item in scanned.items {
         match item {
             ScanItem::Record(found) => page.records.push(found.record),
@@ -131,16 +127,10 @@ async fn empty_page(broker: &Broker, log: LogId, query: &RecordQuery) -> Result<
 
 /// The leader asks no quorum, because a client that follows a log asks often.
 async fn bounds(broker: &Broker, log: LogId) -> Result<LogBounds, Problem> {
-    let request =
-        SearchRequest::Bounds { generation: log.generation, partition: Some(log.partition), confirms: false };
-    let answer = call(broker, Request::Search(request)).await?;
-    let Answer::Search(SearchAnswer::Bounds(found)) = answer else { return Err(Problem::unexpected()) };
+    let found = call(broker, typed::log_bounds(log.generation, Some(log.partition), false)).await?;
     found.first().copied().ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") }.into())
 }
 
 async fn offset_at_time(broker: &Broker, log: LogId, time: TimestampMs) -> Result<Offset, Problem> {
-    let answer =
-        call(broker, Request::OffsetAt { log, at: OffsetSpec::Time(time), any_replica: false }).await?;
-    let Answer::Offset { offset } = answer else { return Err(Problem::unexpected()) };
-    Ok(offset)
+    call(broker, typed::offset_at(log, OffsetSpec::Time(time))).await
 }

@@ -1,8 +1,7 @@
 //! Share groups: list and describe.
 
 use tidelog_messages::protocol::{
-    Answer, ConsumerMemberInfo, QueueAnswer, QueueInfo, QueueRequest, QueueUsage, Request, SettingInfo,
-    SubscriptionUsage, UsageAnswer, UsageRequest,
+    ConsumerMemberInfo, QueueInfo, QueueUsage, SettingInfo, SubscriptionUsage, typed,
 };
 use tidelog_wire::ids::LogId;
 
@@ -34,21 +33,15 @@ pub(crate) struct NamedQueue {
 
 /// The subscriptions of share groups that the caller may see, with the sums of their queues.
 pub(crate) async fn share_groups(caller: &HttpCaller) -> Result<QueueUsage, Problem> {
-    let answer = Box::pin(caller.viewing()?.monitoring().usage(UsageRequest::Queues)).await?;
-    let UsageAnswer::Queues(all) = answer else { return Err(Problem::unexpected()) };
-    Ok(all)
+    Ok(caller.viewing()?.ask_here(typed::queue_usage()).await?)
 }
 
 /// One share group with its queues, members and settings.
 pub(crate) async fn share_group(caller: &HttpCaller, name: &str) -> Result<ShareGroupDetail, Problem> {
     let broker = caller.viewing()?;
-    let described = call(&broker, Request::Queues(QueueRequest::Describe { group: name.to_owned() }));
+    let described = call(&broker, typed::share_group(name));
     let (described, usage) = tokio::join!(described, share_groups(caller));
-    let answer = described?;
-    let Answer::Queues(QueueAnswer::Described(info)) = answer else {
-        return Err(Problem::unexpected());
-    };
-    let info = *info.ok_or_else(|| Problem::missing(format!("share group `{name}`")))?;
+    let info = described?.ok_or_else(|| Problem::missing(format!("share group `{name}`")))?;
     let (all, names) = (usage?.subscriptions, channel_names(&broker)?);
     let subscription = |channel: String| {
         let found = all.iter().find(|one| one.group == name && one.channel == channel).cloned();

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{
-    Answer, OpenRecords, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
-    TransactionRequest,
-};
+use tidelog_messages::protocol::{OpenRecords, TRANSACTIONS_PER_ANSWER_MAX, TransactionInfo, typed};
 
 use super::call;
 use super::channels::{ChannelNames, channel_names};
@@ -30,10 +27,7 @@ pub(crate) async fn held_partitions(caller: &HttpCaller) -> Result<HeldPartition
     let broker = caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
     let (nodes, mut held, mut whole) = (broker.cluster().metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
-    for (_, answer) in broker.call_all(Request::Transactions(TransactionRequest::Held), ANSWER_WITHIN).await {
-        let Answer::Transactions(TransactionAnswer::Open(of_node)) = answer else {
-            return Err(Problem::unexpected());
-        };
+    for (_, of_node) in broker.ask_all(typed::held_partitions(), ANSWER_WITHIN).await {
         whole += usize::from(of_node.len() < TRANSACTIONS_PER_ANSWER_MAX);
         held.extend(of_node);
     }
@@ -49,10 +43,6 @@ pub(crate) async fn transaction(
     id: &str,
 ) -> Result<(TransactionInfo, ChannelNames), Problem> {
     let broker = caller.viewing()?;
-    let answer =
-        call(&broker, Request::Transactions(TransactionRequest::Describe { id: id.to_owned() })).await?;
-    let Answer::Transactions(TransactionAnswer::Described(info)) = answer else {
-        return Err(Problem::unexpected());
-    };
-    Ok((*info.ok_or_else(|| Problem::missing("transactional id with this name"))?, channel_names(&broker)?))
+    let info = call(&broker, typed::transaction(id)).await?;
+    Ok((info.ok_or_else(|| Problem::missing("transactional id with this name"))?, channel_names(&broker)?))
 }

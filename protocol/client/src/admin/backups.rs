@@ -1,8 +1,7 @@
 //! The single requests of a backup. `tidelog backup` sends them in the right order.
 
-use tidelog_messages::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, Request};
+use tidelog_messages::protocol::{ArchiveInfo, BackupProgress, BackupStep, typed};
 
-use super::{ask, unexpected};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -12,7 +11,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn archive(&self) -> Result<ArchiveInfo, ClientError> {
-        ask!(self, Target::Any, Request::Archive, Answer::Archive(info) => info)
+        self.ask(Target::Any, typed::archive()).await
     }
 
     /// Begins or continues the part of one group in a backup. Repeat the call while the group is working. A
@@ -21,6 +20,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
-        ask!(self, Target::Any, Request::Backup { step, keep_ms: None }, Answer::Backup(progress) => progress)
+        self.ask(Target::Any, typed::back_up(step, None)).await
     }
 }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use tidelog_wire::ids::{LogId, NodeId};
 
-use super::{Answer, ErrorReply, Outcome, Request, Retry};
+use super::{Answer, ErrorCode, ErrorReply, Outcome, Request, Retry};
 
 /// The answer to a request, or the reason why there is none.
 pub type PendingAnswer<'a, E> = Pin<Box<dyn Future<Output = Result<Answer, E>> + Send + 'a>>;
@@ -92,6 +92,31 @@ impl From<ErrorReply> for RequestError {
             Retry::MayHaveCommitted => RequestErrorKind::MayHaveCommitted,
         };
         Self { kind, message: reply.message.clone(), reply: Some(reply) }
+    }
+}
+
+/// A node has sent an answer that does not belong to the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", unexpected_answer(None, what))]
+pub struct UnexpectedAnswer {
+    /// The name of the request.
+    pub what: &'static str,
+    /// Whether the request took effect.
+    pub outcome: Outcome,
+}
+
+impl From<UnexpectedAnswer> for ErrorReply {
+    fn from(error: UnexpectedAnswer) -> Self {
+        let did_nothing = error.outcome == Outcome::NotCommitted;
+        let retry = if did_nothing { Retry::Never } else { Retry::MayHaveCommitted };
+        Self::new(ErrorCode::Internal, &error, retry)
+    }
+}
+
+impl From<UnexpectedAnswer> for RequestError {
+    fn from(error: UnexpectedAnswer) -> Self {
+        // No node has refused the request, so there is no reply.
+        Self { reply: None, ..ErrorReply::from(error).into() }
     }
 }
 

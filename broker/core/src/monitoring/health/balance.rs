@@ -8,10 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, BalanceAnswer, BalanceConcerns, BalanceRequest, Health, HotPartition, Request,
+    Answer, BalanceAnswer, BalanceConcerns, BalanceRequest, Health, HotPartition, typed,
 };
 use tidelog_node::placement;
 use tidelog_node::runtime::{Confirmation, NodeHandle};
@@ -219,9 +218,7 @@ impl Monitoring<'_> {
 
     /// Asks the `leader` of the meta group.
     pub(super) async fn balance_concerns(self, leader: Option<NodeId>) -> Option<BalanceConcerns> {
-        let asked = self.forwarder().send(leader?, Request::Balance(BalanceRequest::Concerns), Bytes::new());
-        let answer = self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()?;
-        let Answer::Balancing(BalanceAnswer::Concerns(concerns)) = answer else { return None };
-        Some(*concerns)
+        let asked = self.forwarder().ask_at_once(leader?, typed::balance_concerns());
+        self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()
     }
 }

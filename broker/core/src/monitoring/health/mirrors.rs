@@ -6,8 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tidelog_messages::protocol::{Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request};
+use tidelog_messages::protocol::{MirrorStatus, typed};
 
 use crate::monitoring::Monitoring;
 
@@ -45,12 +44,8 @@ impl Monitoring<'_> {
         if self.context.attached().ok()?.catalogue().mirrors().next().is_none() {
             return Some(Vec::new());
         }
-        let request = MirrorRequest::Status { name: None, topics: Vec::new(), partitions: false };
-        let asked =
-            self.forwarder().send(self.context.node(), Request::Mirror(Box::new(request)), Bytes::new());
-        let answer = self.context.effects().timeout(STATUS_WITHIN, asked).await.ok()?.ok()?;
-        let Answer::Mirror(answer) = answer else { return None };
-        let MirrorAnswer::Status(all) = *answer else { return None };
-        Some(all)
+        let request = typed::mirror_status(None, Vec::new(), false);
+        let asked = self.forwarder().ask_at_once(self.context.node(), request);
+        self.context.effects().timeout(STATUS_WITHIN, asked).await.ok()?.ok()
     }
 }

@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_engine::log::OldSegments;
-use tidelog_messages::protocol::{
-    Answer, ChannelUsage, ReplicaSize, Request, Traffic, UsageAnswer, UsageRequest,
-};
+use tidelog_messages::protocol::{ChannelUsage, ReplicaSize, Traffic, typed};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
@@ -50,12 +48,8 @@ impl Monitoring<'_> {
     pub(super) async fn channel_usage(self, handle: &NodeHandle) -> Arc<OfChannels<ChannelUsage>> {
         let catalogue = handle.catalogue();
         let collect = async {
-            let answers =
-                self.forwarder().call_all(Request::Usage(UsageRequest::NodeChannels), ANSWER_WITHIN).await;
-            let parts = answers.into_iter().filter_map(|(_, answer)| match answer {
-                Answer::Usage(UsageAnswer::NodeChannels { sizes, rates }) => Some((sizes, rates)),
-                _ => None,
-            });
+            let answers = self.forwarder().ask_all(typed::node_channels(), ANSWER_WITHIN).await;
+            let parts = answers.into_iter().map(|(_, part)| part);
             ((Arc::clone(&catalogue), merge(&catalogue, parts)), partitions(&catalogue))
         };
         let is_valid = |(of, _): &OfChannels<_>| of.shares_channels(&catalogue);

@@ -3,8 +3,7 @@
 //! Each node filters its own list, so a filter also finds what an unfiltered answer has no space for.
 
 use tidelog_messages::protocol::{
-    Answer, CLIENTS_LISTED_MAX, ClientConnection, ConnectionFilter, ConnectionList, Request, UsageAnswer,
-    UsageRequest,
+    CLIENTS_LISTED_MAX, ClientConnection, ConnectionFilter, ConnectionList, typed,
 };
 use tidelog_state::cluster::NodeState;
 use tidelog_state::machine::Catalogue;
@@ -22,13 +21,7 @@ impl Monitoring<'_> {
         if let Some(node) = only.filter(|node| !members(&catalogue).any(|member| member == *node)) {
             return Err(invalid_request!("node {node} is no member of the cluster: see `tidelog status`"));
         }
-        let request = Request::Usage(UsageRequest::NodeConnections(filter));
-        let mut parts = Vec::new();
-        for (node, answer) in self.forwarder().call_all(request, ANSWER_WITHIN).await {
-            if let Answer::Usage(UsageAnswer::Connections(part)) = answer {
-                parts.push((node, part));
-            }
-        }
+        let parts = self.forwarder().ask_all(typed::node_connections(filter), ANSWER_WITHIN).await;
         let mut all = merged(&catalogue, parts);
         all.unanswered.retain(|node| only.is_none_or(|only| only == *node));
         Ok(all)

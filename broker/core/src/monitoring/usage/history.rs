@@ -9,9 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::metrics::Buckets;
-use tidelog_messages::protocol::{
-    Answer, Request, SAMPLE_SECONDS, Sample, Traffic, UsageAnswer, UsageRequest,
-};
+use tidelog_messages::protocol::{SAMPLE_SECONDS, Sample, Traffic, typed};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_wire::ids::TimestampMs;
 
@@ -87,13 +85,8 @@ impl Monitoring<'_> {
     pub(super) async fn history(self) -> Arc<Vec<Sample>> {
         let collect = async {
             let asked = self.context.effects().clock.wall();
-            let answers =
-                self.forwarder().call_all(Request::Usage(UsageRequest::NodeHistory), ANSWER_WITHIN).await;
-            let parts = answers.into_iter().filter_map(|(_, answer)| match answer {
-                Answer::Usage(UsageAnswer::NodeHistory { samples, now }) => Some((samples, now)),
-                _ => None,
-            });
-            let parts: Vec<_> = parts.collect();
+            let answers = self.forwarder().ask_all(typed::node_history(), ANSWER_WITHIN).await;
+            let parts: Vec<_> = answers.into_iter().map(|(_, part)| part).collect();
             (merge(asked, &parts), parts.iter().map(|(samples, _)| samples.len()).sum())
         };
         self.shared.usage.history.of_cluster.get(self.context.effects(), |_| true, collect).await

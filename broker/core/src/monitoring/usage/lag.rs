@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidelog_messages::protocol::{
-    Answer, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, PartitionLag, ReadPosition, Request,
-    Unread, UsageAnswer, UsageRequest,
+    CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, PartitionLag, ReadPosition, Unread, typed,
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::{Generation, GroupId, NodeId};
@@ -189,8 +188,8 @@ impl Monitoring<'_> {
 
     /// The lists of all coordinators that answer, as one.
     async fn collect_groups(self, from: &str, only: bool) -> CoordinatedGroups {
-        let request = Request::Usage(UsageRequest::NodeGroups { from: from.to_owned(), only });
-        let firsts = self.forwarder().call_all(request, ANSWER_WITHIN).await;
+        let request = typed::node_groups(from.to_owned(), only);
+        let firsts = self.forwarder().ask_all(request, ANSWER_WITHIN).await;
         let lists = join_all(firsts.into_iter().map(|(node, first)| self.all_pages(node, first))).await;
         let mut all = CoordinatedGroups::default();
         for list in lists.into_iter().flatten() {
@@ -204,16 +203,12 @@ impl Monitoring<'_> {
     }
 
     /// Adds the further pages of `node` to its `first` one. `None` if one of them does not come in time.
-    async fn all_pages(self, node: NodeId, first: Answer) -> Option<CoordinatedGroups> {
-        let page_of = |answer| match answer {
-            Answer::Usage(UsageAnswer::NodeGroups(page)) => Some(page),
-            _ => None,
-        };
-        let (mut list, deadline) = (page_of(first)?, self.context.effects().after(ANSWER_WITHIN));
+    async fn all_pages(self, node: NodeId, first: CoordinatedGroups) -> Option<CoordinatedGroups> {
+        let mut list = first;
+        let deadline = self.context.effects().after(ANSWER_WITHIN);
         while let Some(from) = list.next.take() {
-            let request = Request::Usage(UsageRequest::NodeGroups { from, only: false });
-            let asked = self.forwarder().call_node(node, request);
-            let page = page_of(self.context.effects().by(deadline, asked).await?.ok()?)?;
+            let asked = self.forwarder().ask_node(node, typed::node_groups(from, false));
+            let page = self.context.effects().by(deadline, asked).await?.ok()?;
             let still: BTreeSet<GroupId> = page.stored_by.into_iter().collect();
             list.stored_by.retain(|group| still.contains(group));
             list.groups.extend(page.groups);

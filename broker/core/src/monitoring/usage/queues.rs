@@ -13,8 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_messages::protocol::{
-    Answer, QueueTotals, QueueUsage, ReadPosition, Request, StuckCause, StuckQueues, SubscriptionUsage,
-    UsageAnswer, UsageRequest,
+    QueueTotals, QueueUsage, ReadPosition, StuckCause, StuckQueues, SubscriptionUsage, typed,
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::QueueKey;
@@ -186,13 +185,11 @@ fn no_queues() -> QueueTotals {
     QueueTotals { oldest_seconds: Some(0), stalled_seconds: Some(0), ..QueueTotals::default() }
 }
 
-/// Adds up the answers to [`UsageRequest::NodeQueues`].
-pub(crate) fn merged(answers: impl Iterator<Item = Answer>) -> NodeQueues {
+/// Adds up the answers to [`typed::node_queues`].
+pub(crate) fn merged(answers: impl Iterator<Item = Vec<(QueueId, QueueTotals)>>) -> NodeQueues {
     let mut all = NodeQueues::new();
-    for answer in answers {
-        if let Answer::Usage(UsageAnswer::NodeQueues(parts)) = answer {
-            parts.into_iter().for_each(|(queue, part)| add(&mut all, queue, part));
-        }
+    for (queue, part) in answers.flatten() {
+        add(&mut all, queue, part);
     }
     for stuck in all.values_mut().flat_map(|totals| &mut totals.stuck) {
         stuck.partitions.sort_unstable();
@@ -218,10 +215,8 @@ impl Monitoring<'_> {
             if catalogue.share_groups().subscriptions() == 0 {
                 return (list, 0);
             }
-            let request = Request::Usage(UsageRequest::NodeQueues { with_ages: true });
-            let mut all = merged(
-                self.forwarder().call_all(request, ANSWER_WITHIN).await.into_iter().map(|(_, answer)| answer),
-            );
+            let answers = self.forwarder().ask_all(typed::node_queues(true), ANSWER_WITHIN).await;
+            let mut all = merged(answers.into_iter().map(|(_, answer)| answer));
             for (group, found) in catalogue.share_groups().iter() {
                 for (channel, subscription) in found.channels.iter().filter(|(_, one)| one.is_active) {
                     let live = place::live(&catalogue, channel);
@@ -421,8 +416,7 @@ mod tests {
 
     /// The result for a channel with so many `partitions`, if each queue is on its own node.
     fn judge(queues: &[Measured], partitions: u64) -> (Option<QueueTotals>, Vec<StuckCause>) {
-        let answer =
-            |queue: &Measured| Answer::Usage(UsageAnswer::NodeQueues(vec![(QueueId(1), queue.totals(NOW))]));
+        let answer = |queue: &Measured| vec![(QueueId(1), queue.totals(NOW))];
         let (totals, stuck) =
             judged(merged(queues.iter().map(answer)).remove(&QueueId(1)).unwrap(), partitions);
         (totals, stuck.iter().map(|stuck| stuck.cause).collect())

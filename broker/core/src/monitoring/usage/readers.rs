@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, CLIENTS_LISTED_MAX, ChannelReaders, NodeReaders, QueueTotals, Reader, ReaderKind, Request,
-    UsageAnswer, UsageRequest,
+    CLIENTS_LISTED_MAX, ChannelReaders, NodeReaders, QueueTotals, Reader, ReaderKind, typed,
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
@@ -87,12 +86,7 @@ impl Monitoring<'_> {
     }
 
     async fn parts_of_readers(self, generation: Generation) -> Parts {
-        let request = Request::Usage(UsageRequest::NodeReaders(generation));
-        let part = |(node, answer)| match answer {
-            Answer::Usage(UsageAnswer::NodeReaders(part)) => Some((node, *part)),
-            _ => None,
-        };
-        self.forwarder().call_all(request, ANSWER_WITHIN).await.into_iter().filter_map(part).collect()
+        self.forwarder().ask_all(typed::node_readers(generation), ANSWER_WITHIN).await.into_iter().collect()
     }
 
     /// The part of this node. It reads only applied state, so it wakes no raft group.

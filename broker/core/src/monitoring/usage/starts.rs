@@ -1,7 +1,7 @@
 //! What holds the start of each log of a channel. The leader of each log knows that.
 
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{Answer, HeldStart, Holder, LogStarts, Request, UsageAnswer, UsageRequest};
+use tidelog_messages::protocol::{HeldStart, Holder, LogStarts, typed};
 
 use super::cache::ANSWER_WITHIN;
 use crate::channels::settings::existing;
@@ -15,12 +15,10 @@ impl Monitoring<'_> {
         if existing(&handle.catalogue(), channel).is_err() {
             self.context.catch_up_catalogue().await;
         }
-        let request = UsageRequest::NodeStarts(existing(&handle.catalogue(), channel)?.generation);
+        let request = typed::node_starts(existing(&handle.catalogue(), channel)?.generation);
         let mut all = Vec::new();
-        for (_, answer) in own.forwarder().call_all(Request::Usage(request), ANSWER_WITHIN).await {
-            if let Answer::Usage(UsageAnswer::Starts(part)) = answer {
-                all.extend(part);
-            }
+        for (_, part) in own.forwarder().ask_all(request, ANSWER_WITHIN).await {
+            all.extend(part);
         }
         // A deposed leader may answer, too.
         all.sort_by_key(|one| (one.partition, std::cmp::Reverse(one.log.offset)));

@@ -18,9 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_archive::ArchiveReader;
 use tidelog_engine::log::LogReader;
-use tidelog_messages::protocol::{
-    Answer, POSITIONS_PER_REQUEST_MAX, ReadPosition, Request, Unread, UsageAnswer, UsageRequest,
-};
+use tidelog_messages::protocol::{POSITIONS_PER_REQUEST_MAX, ReadPosition, Unread, typed};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
@@ -193,9 +191,8 @@ impl Monitoring<'_> {
         let ask = |(node, positions): (NodeId, Vec<ReadPosition>)| async move {
             let mut found = Vec::new();
             for chunk in positions.chunks(POSITIONS_PER_REQUEST_MAX) {
-                let request = Request::Usage(UsageRequest::NodeUnread(chunk.to_vec()));
-                let answer = effects.by(deadline, self.forwarder().call_node(node, request)).await;
-                let Some(Ok(Answer::Usage(UsageAnswer::NodeUnread(answers)))) = answer else { break };
+                let asked = self.forwarder().ask_node(node, typed::node_unread(chunk.to_vec()));
+                let Some(Ok(answers)) = effects.by(deadline, asked).await else { break };
                 found.extend(chunk.iter().zip(answers).filter_map(|(at, unread)| Some((*at, unread?))));
             }
             found

@@ -14,11 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, Isolation, LetterGaps, QueueAnswer, QueueRequest, Request,
-};
+use tidelog_messages::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, Isolation, LetterGaps, QueueAnswer, typed};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
@@ -64,9 +61,8 @@ pub(in crate::queues) fn ask_leaders(
             offsets.sort_unstable_by_key(|offset| Reverse(*offset));
             offsets.truncate(DEAD_LETTERS_PER_REQUEST_MAX);
             let known = handle.checked_letters(&catalogue, log).map(|checked| checked.gaps);
-            let request = QueueRequest::CheckLetters { log, known, offsets: offsets.clone() };
-            let answer = cluster.call(Request::Queues(request), Bytes::new()).await;
-            if let Ok(Answer::Queues(QueueAnswer::CheckedLetters(gaps, exist))) = answer {
+            let request = typed::check_letters(log, known, offsets.clone());
+            if let Ok((gaps, exist)) = request.call(|request, payload| cluster.call(request, payload)).await {
                 let read = offsets.into_iter().zip(exist).collect();
                 handle.note_checked_letters(Arc::clone(&catalogue), log, gaps, read);
             }

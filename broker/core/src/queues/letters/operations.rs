@@ -8,11 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, Isolation, OffsetSpec,
-    QueueAnswer, QueueRequest, Request, Settled,
+    DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, Isolation, OffsetSpec,
+    Settled, typed,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
@@ -220,7 +219,7 @@ impl WorkQueues<'_> {
         if is_deleted(&self.context.open()?.catalogue(), log) {
             return Ok(vec![None; asked]);
         }
-        let request = Request::Queues(QueueRequest::ReadLetters { log, offsets, with_records });
+        let request = typed::read_letters(log, offsets, with_records);
         let invalid = |reason: String| BrokerError::ReadFailed { log, reason };
         let decode = |bytes: Vec<u8>| {
             let batch = AnyBatch::parse(bytes.into(), BatchLimits::CAP)
@@ -229,12 +228,11 @@ impl WorkQueues<'_> {
                 .and_then(|mut records| records.next().transpose())
                 .map_err(|error| invalid(error.to_string()))
         };
-        match self.shared.cluster.call(request, Bytes::new()).await.map_err(BrokerError::Forwarded)? {
-            Answer::Queues(QueueAnswer::Letters(letters)) if (1..=asked).contains(&letters.len()) => {
-                letters.into_iter().map(|letter| letter.map_or(Ok(None), decode)).collect()
-            }
-            _ => Err(invalid("its leader has not answered with letters".to_owned())),
+        let letters = self.shared.ask(request).await?;
+        if !(1..=asked).contains(&letters.len()) {
+            return Err(invalid("its leader has not answered with letters".to_owned()));
         }
+        letters.into_iter().map(|letter| letter.map_or(Ok(None), decode)).collect()
     }
 
     /// No letter below this offset of `log` exists any more.
@@ -242,9 +240,7 @@ impl WorkQueues<'_> {
         if is_deleted(&self.context.open()?.catalogue(), log) {
             return Ok(Offset(u64::MAX));
         }
-        let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
-        let answer = self.shared.cluster.call(request, Bytes::new()).await.map_err(BrokerError::Forwarded)?;
-        Ok(if let Answer::Offset { offset } = answer { offset } else { Offset::ZERO })
+        self.shared.ask(typed::offset_at(log, OffsetSpec::Earliest)).await
     }
 }
 

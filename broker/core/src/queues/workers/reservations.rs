@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};
+use tidelog_messages::protocol::{Reservation, TypedRequest, typed};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::{Holder, QueueKey, Queues, RecordState};
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
@@ -216,26 +216,25 @@ impl Member {
         queues.context.effects().executor.spawn(Box::pin(async move { _ = tell(&shared, request).await }));
     }
 
-    fn request(&self, node: NodeId, ticket: u64, is_over: bool) -> Request {
+    fn request(&self, node: NodeId, ticket: u64, is_over: bool) -> TypedRequest<bool> {
         let (group, member) = (self.group.clone(), self.id.clone());
-        Request::Queues(QueueRequest::Reserve(Reservation { group, member, node, ticket, is_over }))
+        typed::reserve_member(Reservation { group, member, node, ticket, is_over })
     }
 }
 
 /// Sends a reservation to all nodes. Returns whether it was sent, and none has answered that the member is busy.
-async fn tell(shared: &Shared, request: Request) -> bool {
+async fn tell(shared: &Shared, request: TypedRequest<bool>) -> bool {
     let effects = shared.own.effects();
     let Some(_turn) = effects.by(effects.after(ANSWER_MAX), shared.table.reservations.acquire()).await else {
         return false;
     };
     let deadline = effects.after(ANSWER_MAX);
-    let ask = |node| effects.by(deadline, shared.cluster.send(node, request.clone()));
+    let ask = |node| {
+        let asked = request.clone().call(move |request, _| shared.cluster.send(node, request));
+        effects.by(deadline, asked)
+    };
     let answers = join_all(shared.own.connected().into_iter().map(ask)).await;
-    !answers
-        .into_iter()
-        .flatten()
-        .flatten()
-        .any(|answer| answer == Answer::Queues(QueueAnswer::Reserved(false)))
+    answers.into_iter().flatten().flatten().all(|is_clear| is_clear)
 }
 
 impl WorkQueues<'_> {

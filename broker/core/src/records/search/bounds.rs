@@ -9,9 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tidelog_messages::protocol::{
-    Answer, LogBounds, Request, Search, SearchAnswer, SearchPosition, SearchRequest,
-};
+use tidelog_messages::protocol::{LogBounds, Search, SearchPosition, typed};
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Partition};
 use tidelog_wire::lengths::narrow;
 
@@ -37,16 +35,16 @@ impl Records<'_> {
         // An old leader has old ends. Only the question for a registry (`registries`) makes no use of them.
         let is_probe = |position: &SearchPosition| position.lacks_leader && position.partitions.is_empty();
         let confirms = search.count > 0 || !search.position.as_ref().is_some_and(is_probe);
-        let request = &Request::Search(SearchRequest::Bounds { generation, partition, confirms });
+        let request = &typed::log_bounds(generation, partition, confirms);
         let has_waited = search.position.as_ref().is_some_and(|position| position.lacks_leader);
         let (mut found, mut missing) = (vec![None; partitions], partition.map_or(partitions, |_| 1));
         let deadline = effects.after(ELECTION_MAX);
         loop {
-            let ask = |node| async move { (node, self.forwarder().call_node(node, request.clone()).await) };
+            let ask = |node| async move { (node, self.forwarder().ask_node(node, request.clone()).await) };
             let mut answers: FuturesUnordered<_> = self.context.connected().into_iter().map(ask).collect();
             let until = effects.after(NODE_WAIT_MAX);
             while let Some(Some((node, answer))) = effects.by(until, answers.next()).await {
-                let Ok(Answer::Search(SearchAnswer::Bounds(led))) = answer else { continue };
+                let Ok(led) = answer else { continue };
                 for bounds in led {
                     if let Some(slot @ None) = found.get_mut(narrow(bounds.partition.get().into())) {
                         *slot = Some((node, bounds));

@@ -6,11 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use tidelog_messages::protocol::{
-    Answer, Decoded, RecordFilter, Request, Search, SearchAnswer, SearchPosition, SearchRequest,
-};
+use tidelog_messages::protocol::{Decoded, RecordFilter, Search, SearchPosition, typed};
 use tidelog_wire::ids::NodeId;
 
 use crate::records::Records;
@@ -25,21 +22,21 @@ impl Records<'_> {
             return BTreeSet::new();
         }
         // This step scans nothing, and waits for neither a quorum nor an election.
-        let request = &Request::Search(SearchRequest::Step(Box::new(Search {
+        let request = &typed::search_step(Search {
             partition: Some(search.partition.unwrap_or_default()),
             follows: true,
             count: 0,
             position: Some(SearchPosition { lacks_leader: true, ..SearchPosition::default() }),
             ..Search::of(search.generation)
-        })));
+        });
         let ask = |node| async move {
-            let asked = Box::pin(self.forwarder().send(node, request.clone(), Bytes::new()));
+            let asked = Box::pin(self.forwarder().ask_at_once(node, request.clone()));
             (node, self.context.effects().timeout(ANSWER_WAIT_MAX, asked).await)
         };
         let (mut others, mut nodes) = (self.context.connected(), BTreeSet::from([self.context.node()]));
         others.remove(&self.context.node());
         for (node, answer) in join_all(others.into_iter().map(ask)).await {
-            let Ok(Ok(Answer::Search(SearchAnswer::Page(page)))) = answer else { continue };
+            let Ok(Ok(page)) = answer else { continue };
             if page.has_schemas {
                 return BTreeSet::new();
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_broker::test_node::{TestNode, acl, batch_of, begin_transaction, change_access};
 use tidelog_messages::access::Principal;
-use tidelog_messages::protocol::{AccessRequest, NewChannel};
+use tidelog_messages::protocol::{AccessRequest, NewChannel, Request};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 

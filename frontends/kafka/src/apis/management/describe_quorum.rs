@@ -8,7 +8,7 @@ use tidelog_messages::kafka::{
     DescribeQuorumRequest, DescribeQuorumResponse, ErrorCode, QuorumListener, QuorumNode, QuorumPartition,
     QuorumReplica, QuorumTopic,
 };
-use tidelog_messages::protocol::{Answer, GroupInfo, MemberNode, ReplicaRole, Request};
+use tidelog_messages::protocol::{GroupInfo, MemberNode, ReplicaRole, typed};
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, RaftIndex};
 
@@ -41,8 +41,7 @@ async fn describe(
     let no_leader =
         || (ErrorCode::NOT_LEADER_OR_FOLLOWER, "the meta group has no leader with a majority".to_owned());
     let leader = broker.meta_leader().filter(|_| members.current).ok_or_else(no_leader)?;
-    let status = broker.call_node(leader, Request::NodeStatus { with_logs: false }).await;
-    let Ok(Answer::NodeStatus(status)) = status else { return Err(no_leader()) };
+    let status = broker.ask_node(leader, typed::node_status(false)).await.map_err(|_| no_leader())?;
     let leads = |info: &&GroupInfo| info.group == GroupId::META && info.role == ReplicaRole::Leader;
     let group = status.groups.iter().find(leads).ok_or_else(no_leader)?;
     let has_replica = |node| node == leader || group.peers.iter().any(|peer| peer.node == node);

@@ -1,0 +1,35 @@
+//! The ways to forward a request, for requests that name the type of their answer.
+
+use std::time::Duration;
+
+use tidelog_messages::protocol::{ErrorReply, TypedRequest};
+use tidelog_wire::ids::NodeId;
+
+use super::Forwarder;
+
+impl Forwarder<'_> {
+    /// As [`Forwarder::route`]: the leader or the coordinator answers.
+    pub(crate) async fn ask<T>(self, request: TypedRequest<T>) -> Result<T, ErrorReply> {
+        request.call(|request, payload| self.route(request, payload)).await
+    }
+
+    /// As [`Forwarder::call_node`]: `node` answers, once. The request has no payload.
+    pub(crate) async fn ask_node<T>(self, node: NodeId, request: TypedRequest<T>) -> Result<T, ErrorReply> {
+        request.call(|request, _| self.call_node(node, request)).await
+    }
+
+    /// As [`Forwarder::send`]: `node` answers, and the request waits for no turn.
+    pub(crate) async fn ask_at_once<T>(
+        self,
+        node: NodeId,
+        request: TypedRequest<T>,
+    ) -> Result<T, ErrorReply> {
+        request.call(|request, payload| self.send(node, request, payload)).await
+    }
+
+    /// As [`Forwarder::call_all`]: all connected members answer. Errors and answers of another kind are left out.
+    pub(crate) async fn ask_all<T>(self, request: TypedRequest<T>, within: Duration) -> Vec<(NodeId, T)> {
+        let answers = self.call_all(request.request().clone(), within).await;
+        answers.into_iter().filter_map(|(node, answer)| Some((node, request.content_of(answer)?))).collect()
+    }
+}
