@@ -1,4 +1,5 @@
-//! Procedures of many requests: backup, restore, import, the reset of offsets, and the commands of mirrors and keys.
+//! Procedures of many requests: backup, restore, import, the reset of offsets, the comparison of replicas, dead letters,
+//! and the commands of mirrors and keys.
 //!
 //! Each one is an ordinary client of a cluster. It sends requests of the native protocol through an [`AdminClient`],
 //! and returns a result that its caller prints. So the command line, the admin API and the simulator run the same code.
@@ -12,11 +13,13 @@ pub mod backup;
 mod client;
 pub mod concurrently;
 mod copy;
+pub mod dead_letters;
 mod error;
 pub mod import;
 pub mod keys;
 pub mod mirror;
 mod ranges;
+pub mod replicas;
 pub mod reset_offsets;
 pub mod restore;
 

@@ -15,7 +15,7 @@ use tidelog_client::{Client, ClientError};
 use tidelog_messages::protocol::{
     ChannelInfo, GroupInfo, LogInfo, MetadataInfo, NodeStatus, PartitionInfo, RemovedInfo, ReplicaRole,
 };
-use tidelog_operations::concurrently::each;
+use tidelog_operations::replicas::{self, ComparedLog, ComparedReplica, Limits, Replica};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
 
 use crate::commands::health;
@@ -25,8 +25,8 @@ use crate::online::{self, Answers, Timeouts, ask};
 use crate::output::{Output, json_name};
 use view::{ChannelView, GroupReplica, GroupView, LogReplica, NodeView, PartitionView, Status};
 
-/// Limit of parallel requests for chains.
-const ASKED_MAX: usize = 64;
+/// Limits of the requests for chains.
+pub(crate) const CHAIN_LIMITS: Limits = Limits { open_per_node: 64, duration: None };
 
 /// Prints the status. `with_groups`: its text shows the raft groups too.
 ///
@@ -38,7 +38,7 @@ pub(crate) async fn run(with_groups: bool, profile: Option<&Path>, output: &Outp
         online::wait_for_answer(client, profile).await?;
         let metadata = client.metadata(None).await?;
         let (answers, name) = tokio::join!(ask_all(client, &metadata), Box::pin(client.cluster_name()));
-        let channels = channel_views(client, &metadata.channels, &answers).await?;
+        let channels = channel_views(client, &metadata.channels, &answers).await;
         Ok((metadata, name.unwrap_or_default(), answers, channels))
     };
     let (health, (metadata, cluster_name, answers, channels)) =
@@ -63,7 +63,7 @@ pub(crate) async fn channel(client: &Client, name: &str) -> Result<ChannelView> 
     let metadata = client.metadata(Some(Vec::new())).await?;
     let answers = ask_all(client, &metadata).await;
     let channel = client.channel(name).await?;
-    let view = channel_views(client, std::slice::from_ref(&*channel), &answers).await?.pop();
+    let view = channel_views(client, std::slice::from_ref(&*channel), &answers).await.pop();
     view.ok_or_else(|| ClientError::UnknownChannel { channel: name.to_owned() }.into())
 }
 
@@ -153,50 +153,48 @@ fn group_view(id: GroupId, replicas: &[(NodeId, &GroupInfo)]) -> Option<GroupVie
 /// The replicas of one log that nodes have reported.
 type Replicas<'a> = BTreeMap<NodeId, &'a LogInfo>;
 
-async fn channel_views(
-    client: &Client,
-    channels: &[ChannelInfo],
-    answers: &Answers,
-) -> Result<Vec<ChannelView>> {
+async fn channel_views(client: &Client, channels: &[ChannelInfo], answers: &Answers) -> Vec<ChannelView> {
     let mut logs: BTreeMap<LogId, Replicas<'_>> = BTreeMap::new();
     for (node, answer) in answers {
         for info in answer.iter().flat_map(|status| &status.logs) {
             logs.entry(info.log).or_default().insert(*node, info);
         }
     }
-    let partitions = channels.iter().flat_map(|channel| &channel.partitions);
-    let views: Vec<_> = partitions
-        .map(|partition| {
-            let replicas = logs.remove(&partition.log).unwrap_or_default();
-            (partition.log, partition_view(partition, leader_of(partition.group, answers), &replicas))
-        })
-        .collect();
-    // A report has the chain at the log end. Only a replica that is ahead of the others is asked.
-    let complete = |(log, mut view): (LogId, PartitionView)| async move {
-        for replica in view.replicas.iter_mut().filter(|replica| replica.chain.is_none()) {
-            replica.chain = client.chain_at(replica.node, log, replica.offset).await.ok();
-        }
-        Ok::<_, ClientError>(view)
-    };
-    let mut views = each(views, ASKED_MAX, complete).await?.into_iter();
+    let partitions: Vec<_> = channels.iter().flat_map(|channel| &channel.partitions).collect();
+    let mut reported = Vec::new();
+    for partition in &partitions {
+        // A report has the chain at the log end. So only a replica that is ahead of the others is asked.
+        let replica = |(node, info): (&NodeId, &&LogInfo)| Replica {
+            node: *node,
+            end: Ok(info.end),
+            chain_at_end: Some(info.chain),
+        };
+        reported.push((partition.log, logs.get(&partition.log).into_iter().flatten().map(replica).collect()));
+    }
+    let compared = replicas::compare(&online::admin(client), reported, CHAIN_LIMITS, &()).await;
+    let mut views = partitions.into_iter().zip(compared).map(|(partition, compared)| {
+        let found = logs.remove(&partition.log).unwrap_or_default();
+        partition_view(partition, leader_of(partition.group, answers), &found, compared)
+    });
     let view = |channel: &ChannelInfo| ChannelView {
         name: channel.name.clone(),
         generation: channel.generation,
         partitions: views.by_ref().take(channel.partitions.len()).collect(),
     };
-    Ok(channels.iter().map(view).collect())
+    channels.iter().map(view).collect()
 }
 
 /// A partition as its leader reports it, or else as the replica with most records does.
-fn partition_view(partition: &PartitionInfo, leader: Option<NodeId>, found: &Replicas<'_>) -> PartitionView {
+fn partition_view(
+    partition: &PartitionInfo,
+    leader: Option<NodeId>,
+    found: &Replicas<'_>,
+    compared: ComparedLog,
+) -> PartitionView {
     let reported =
         leader.and_then(|leader| found.get(&leader)).or(found.values().max_by_key(|info| info.end));
-    let offset = found.values().map(|info| info.end).min().unwrap_or_default();
-    let replica = |(node, info): (&NodeId, &&LogInfo)| LogReplica {
-        node: *node,
-        offset,
-        chain: (info.end == offset).then_some(info.chain),
-    };
+    let offset = compared.offset.unwrap_or_default();
+    let replica = |ComparedReplica { node, chain, .. }| LogReplica { node, offset, chain: chain.ok() };
     PartitionView {
         partition: partition.log.partition,
         group: partition.group,
@@ -204,7 +202,7 @@ fn partition_view(partition: &PartitionInfo, leader: Option<NodeId>, found: &Rep
         bytes: reported.and_then(|info| info.bytes).or(found.values().filter_map(|info| info.bytes).max()),
         log_start: reported.map(|info| info.log_start),
         high_watermark: reported.map(|info| info.end),
-        replicas: found.iter().map(replica).collect(),
+        replicas: compared.replicas.into_iter().map(replica).collect(),
         missing: partition.replicas.iter().copied().filter(|node| !found.contains_key(node)).collect(),
     }
 }

@@ -2,22 +2,21 @@
 //!
 //! A report has the error output of a job. So the list needs the same login and permissions as the records.
 
+use std::sync::Arc;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidelog_broker::Broker;
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, typed};
+use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
+use tidelog_operations::dead_letters::DeadLetters;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::call;
-use super::channels::{find_channel, log_end};
+use super::channels::find_channel;
+use super::groups::admin;
 use super::share_groups::{NamedQueue, share_group};
 use crate::caller::HttpCaller;
 use crate::problem::{Problem, Refusal};
-
-/// Most retries in one request. A leader refuses it unless the queue has space for all.
-const RETRIES_MAX: usize = 256;
 
 /// A record of a work queue.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -56,6 +55,13 @@ pub(crate) struct SettledLetters {
     pub(crate) gone: u64,
 }
 
+impl SettledLetters {
+    fn add(&mut self, part: &Settled) {
+        self.done += wide(part.done.len());
+        self.gone += wide(part.gone.len());
+    }
+}
+
 impl NamedQueue {
     /// The number of its dead letters, also of the unwritten ones. `None` if its leader has not answered.
     pub(crate) fn dead_letters(&self) -> Option<u64> {
@@ -73,7 +79,10 @@ pub(crate) async fn dead_letters(
 ) -> Result<DeadLetterPage, Problem> {
     let broker = caller.acting()?;
     broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
-    let (mut letters, mut complete, count) = (Vec::new(), true, narrow(count.into()));
+    let client = admin(Arc::clone(&broker));
+    let count = narrow(count.into());
+    let mut letters = Vec::new();
+    let mut complete = true;
     for queue in queues.iter().filter(|queue| queue.dead_letters() != Some(0)) {
         let (LogId { generation, partition: own }, name) = (queue.log, queue.channel.as_str());
         if (name, own) < (channel, partition) {
@@ -83,15 +92,14 @@ pub(crate) async fn dead_letters(
             complete = false;
             continue;
         }
-        let mut from = if (name, own) == (channel, partition) { offset } else { Offset::ZERO };
-        while letters.len() <= count {
-            let page = read(&broker, group, queue.log, from, count + 1 - letters.len(), true).await?;
-            let Some(last) = page.last() else { break };
-            from = last.offset.plus(1);
-            let record =
-                |offset| QueuedRecord { channel: name.to_owned(), generation, partition: own, offset };
-            letters.extend(page.into_iter().map(|info| (record(info.offset), info)));
-        }
+        let from = if (name, own) == (channel, partition) { offset } else { Offset::ZERO };
+        // One more than the page has shows where the next page begins.
+        let wanted = (count + 1).saturating_sub(letters.len());
+        let page = DeadLetters { client: &client, group, channel: name, log: queue.log }
+            .list(from, wanted, true)
+            .await?;
+        let record = |offset| QueuedRecord { channel: name.to_owned(), generation, partition: own, offset };
+        letters.extend(page.into_iter().map(|info| (record(info.offset), info)));
     }
     let next = letters.drain(count.min(letters.len())..).next().map(|(record, _)| record);
     Ok(DeadLetterPage { letters, next, complete })
@@ -105,10 +113,16 @@ pub(crate) async fn settle_dead_letters(
     only: Option<QueuedRecord>,
     action: DeadLetterAction,
 ) -> Result<SettledLetters, Problem> {
-    let (broker, mut settled) = (caller.acting()?, SettledLetters::default());
+    let broker = caller.acting()?;
+    let client = admin(Arc::clone(&broker));
+    let mut settled = SettledLetters::default();
     if let Some(QueuedRecord { channel, generation, partition, offset }) = only {
         find_channel(&broker, &channel, Some(generation)).await?;
-        settle(&broker, group, LogId { generation, partition }, vec![offset], action, &mut settled).await?;
+        let letters =
+            DeadLetters { client: &client, group, channel: &channel, log: LogId { generation, partition } };
+        let mut part = Settled::default();
+        letters.settle(&[offset], action, &mut part).await?;
+        settled.add(&part);
         if settled.done + settled.gone == 0 {
             let what = format!("dead letter at offset {offset}");
             return Err(Refusal::Missing { what, next: "somebody may have retried or discarded it" }.into());
@@ -121,8 +135,11 @@ pub(crate) async fn settle_dead_letters(
     // Leaders that have not answered come last, because each may take seconds of the request's time.
     queues.sort_by_key(|queue| queue.state.is_none());
     for queue in &queues {
-        let result = settle_all(&broker, group, queue.log, action, &mut settled).await;
-        failure = failure.or(result.err());
+        let letters = DeadLetters { client: &client, group, channel: &queue.channel, log: queue.log };
+        let mut part = Settled::default();
+        let result = letters.settle_all(action, &mut part).await;
+        settled.add(&part);
+        failure = failure.or(result.err().map(Problem::from));
     }
     let SettledLetters { done, gone } = settled;
     match failure {
@@ -130,51 +147,4 @@ pub(crate) async fn settle_dead_letters(
         Some(problem) if done + gone == 0 => Err(problem),
         Some(problem) => Err(Refusal::PartlySettled { done, gone, cause: problem.message }.into()),
     }
-}
-
-/// Settles the dead letters of one queue in the order of their offsets. So it meets no record twice.
-async fn settle_all(
-    broker: &Broker,
-    group: &str,
-    log: LogId,
-    action: DeadLetterAction,
-    settled: &mut SettledLetters,
-) -> Result<(), Problem> {
-    let count = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
-    // Workers that keep failing must not prolong the loop.
-    let end = log_end(broker, log).await?;
-    let mut from = Offset::ZERO;
-    while from < end {
-        let page = read(broker, group, log, from, count, false).await?;
-        let Some(last) = page.last() else { break };
-        from = last.offset.plus(1);
-        settle(broker, group, log, page.iter().map(|info| info.offset).collect(), action, settled).await?;
-    }
-    Ok(())
-}
-
-async fn settle(
-    broker: &Broker,
-    group: &str,
-    log: LogId,
-    offsets: Vec<Offset>,
-    action: DeadLetterAction,
-    settled: &mut SettledLetters,
-) -> Result<(), Problem> {
-    let part = call(broker, typed::settle_dead_letters(group, log, offsets, action)).await?;
-    settled.done += wide(part.done.len());
-    settled.gone += wide(part.gone.len());
-    Ok(())
-}
-
-async fn read(
-    broker: &Broker,
-    group: &str,
-    log: LogId,
-    from: Offset,
-    count: usize,
-    with_reports: bool,
-) -> Result<Vec<DeadLetterInfo>, Problem> {
-    let count = u32::try_from(count).unwrap_or(u32::MAX);
-    call(broker, typed::dead_letters(group, log, from, count, with_reports)).await
 }

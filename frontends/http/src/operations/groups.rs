@@ -145,7 +145,7 @@ pub(crate) async fn apply_reset(
 }
 
 /// The client through which an operation has the permissions of `broker`.
-fn admin(broker: Arc<Broker>) -> AdminClient {
+pub(super) fn admin(broker: Arc<Broker>) -> AdminClient {
     let effects = broker.effects().clone();
     AdminClient::new(broker, effects.executor, effects.clock)
 }

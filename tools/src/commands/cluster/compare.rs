@@ -22,19 +22,16 @@ use tidelog_engine::offline::{self, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_messages::protocol::{ChannelInfo, NodeStatus, PartitionInfo};
 use tidelog_operations::chain_text;
-use tidelog_operations::concurrently::each;
-use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
+use tidelog_operations::replicas::{self, Chains, ComparedLog, ComparedReplica};
+use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 use super::arguments::Compare;
-use crate::commands::status::ask_all;
+use crate::commands::status::{CHAIN_LIMITS, ask_all};
 use crate::error::{CliError, Result};
 use crate::online::{self, Answers, Timeouts};
 use crate::output::{Answer, Output};
 use crate::progress;
 use bytes::{Bytes, Missing, Replica};
-
-/// Limit of parallel requests for chains.
-const ASKED_MAX: usize = 64;
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Compared {
@@ -170,7 +167,7 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
         None => client.metadata(None).await?,
     };
     let nodes = ask_all(client, &metadata).await;
-    let mut compared = chains_of(client, &metadata.channels, &nodes).await?;
+    let mut compared = chains_of(client, &metadata.channels, &nodes).await;
     if compare.deep {
         let client = online::connect(profile, Timeouts::Read)?;
         let replicas = replicas(&metadata.channels, &nodes);
@@ -182,31 +179,27 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
 /// Compares the chains of all logs, and prints nothing.
 pub(crate) async fn by_chains(client: &Client) -> Result<Compared> {
     let metadata = client.metadata(None).await?;
-    chains_of(client, &metadata.channels, &ask_all(client, &metadata).await).await
+    Ok(chains_of(client, &metadata.channels, &ask_all(client, &metadata).await).await)
 }
 
-async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -> Result<Compared> {
-    let logs: usize = channels.iter().map(|channel| channel.partitions.len()).sum();
-    let bar = progress::steps(logs, "comparing logs");
+async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -> Compared {
     let mut compared = Compared { reads_bytes: "`--deep`", ..Compared::default() };
-    let mut asked = Vec::new();
+    let mut names = Vec::new();
+    let mut logs = Vec::new();
     for (channel, partition) in partitions(channels) {
         let name = format!("{}/{}", channel.name, partition.log.partition);
         let ends = ends(&name, partition, nodes, &mut compared.missing);
         compared.note_behind(&name, &ends);
-        let least = ends.iter().map(|(_, end)| *end).min().unwrap_or_default();
-        let common: Vec<_> = ends.into_iter().map(|(node, _)| (node, least)).collect();
-        asked.push((name, partition.log, common));
+        let replica = |(node, end)| replicas::Replica { node, end: Ok(end), chain_at_end: None };
+        logs.push((partition.log, ends.into_iter().map(replica).collect()));
+        names.push(name);
     }
-    let ask = |(name, log, common)| {
-        let (found, bar) = (chains(client.clone(), name, log, common), bar.clone());
-        async move { Ok::<_, CliError>(found.await).inspect(|_| bar.inc(1)) }
-    };
-    for found in each(asked, ASKED_MAX, ask).await? {
-        compared.add(found);
+    let bar = progress::Bar(progress::steps(0, "comparing replicas"));
+    let found = replicas::compare(&online::admin(client), logs, CHAIN_LIMITS, &bar).await;
+    for (name, log) in names.into_iter().zip(found) {
+        compared.add(name, &log);
     }
-    bar.finish_and_clear();
-    Ok(compared)
+    compared
 }
 
 /// The replicas of these channels that the nodes report.
@@ -265,40 +258,20 @@ fn ends(
     ends
 }
 
-struct Chains {
-    name: String,
-    offset: Option<Offset>,
-    chains: Vec<(NodeId, Result<Chain, String>)>,
-}
-
-async fn chains(client: Client, name: String, log: LogId, replicas: Vec<(NodeId, Offset)>) -> Chains {
-    let offset = replicas.first().map(|(_, offset)| *offset);
-    let mut chains = Vec::with_capacity(replicas.len());
-    for (node, offset) in replicas {
-        let chain = client.chain_at(node, log, offset).await;
-        chains.push((node, chain.map_err(|error| error.to_string())));
-    }
-    Chains { name, offset, chains }
-}
-
 impl Compared {
-    fn add(&mut self, Chains { name, offset, chains }: Chains) {
-        let known: Vec<_> = chains.iter().filter_map(|(_, chain)| chain.as_ref().ok()).collect();
-        let differs = known.windows(2).any(|pair| matches!(pair, [one, other] if one != other));
-        let all_known = known.len() == chains.len() && !known.is_empty();
-        for (node, chain) in &chains {
-            if let Err(why) = chain {
-                let side = format!("node {node}");
-                self.missing.push(Missing { log: name.clone(), side, why: why.clone() });
+    /// Adds the result for one log. A log with a single replica counts as equal.
+    fn add(&mut self, name: String, log: &ComparedLog) {
+        let mut sides = Vec::new();
+        for ComparedReplica { node, chain, .. } in &log.replicas {
+            let side = format!("node {node}");
+            match chain {
+                Ok(chain) => sides.push((side, chain_text(*chain))),
+                Err(why) => self.missing.push(Missing { log: name.clone(), side, why: why.clone() }),
             }
         }
-        if differs {
-            let side = |(node, chain): &(NodeId, Result<Chain, String>)| {
-                Some((format!("node {node}"), chain_text(*chain.as_ref().ok()?)))
-            };
-            let sides = chains.iter().filter_map(side).collect();
-            self.differ.push(Difference { log: name, offset: offset.map(Offset::get), sides });
-        } else if all_known {
+        if log.chains() == Chains::Differ {
+            self.differ.push(Difference { log: name, offset: log.offset.map(Offset::get), sides });
+        } else if !sides.is_empty() && sides.len() == log.replicas.len() {
             self.equal += 1;
         }
     }
@@ -355,21 +328,23 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_wire::ids::Chain;
+
     use super::*;
 
-    fn chains(chains: &[Option<u64>]) -> Chains {
-        let answer = |(node, chain): (u64, &Option<u64>)| {
-            (NodeId(node), chain.map(Chain).ok_or_else(|| "no answer".to_owned()))
+    fn chains(chains: &[Option<u64>]) -> ComparedLog {
+        let replica = |(node, chain): (u64, &Option<u64>)| {
+            let chain = chain.map(Chain).ok_or_else(|| "no answer".to_owned());
+            ComparedReplica { node: NodeId(node), end: None, chain }
         };
-        let chains = (0..).zip(chains).map(answer).collect();
-        Chains { name: "flights/0".to_owned(), offset: Some(Offset(7)), chains }
+        ComparedLog { offset: Some(Offset(7)), replicas: (0..).zip(chains).map(replica).collect() }
     }
 
     #[test]
     fn different_chains_are_a_difference_and_a_missing_answer_is_not() {
         let counts = |found: &[Option<u64>]| {
             let mut compared = Compared::default();
-            compared.add(chains(found));
+            compared.add("flights/0".to_owned(), &chains(found));
             (compared.equal, compared.differ.len(), compared.missing.len())
         };
         assert_eq!(counts(&[Some(1), Some(1), Some(1)]), (1, 0, 0));
@@ -400,7 +375,7 @@ mod tests {
     #[test]
     fn a_replica_that_does_not_answer_is_reported_with_its_reason() {
         let mut compared = Compared::default();
-        compared.add(chains(&[Some(1), None, Some(1)]));
+        compared.add("flights/0".to_owned(), &chains(&[Some(1), None, Some(1)]));
         let error = compared.verdict(&Output::new(false, false)).unwrap_err().to_string();
         assert!(error.starts_with("E3241 cannot compare log flights/0 on node 1: no answer"), "{error}");
     }

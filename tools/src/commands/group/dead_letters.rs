@@ -1,17 +1,16 @@
 //! `group dead-letters`, `group retry` and `group discard`.
 //!
-//! Each queue remembers its dead letters, and ignores an offset that is none. So these commands keep no state, and it is
-//! safe to interrupt them or to run two at once.
+//! It is safe to interrupt these commands, or to run two at once. A queue that fails does not stop the others.
 //!
-//! A retry lists all dead letters of a queue before it sends the first one back. So it does not retry a record that dies
-//! again meanwhile. A queue that fails does not stop the others.
+//! Not here: the requests for one queue (`tidelog_operations::dead_letters`).
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
-use tidelog_client::{Client, ClientError, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
-use tidelog_messages::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, as_cause};
+use tidelog_client::{Client, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
+use tidelog_messages::protocol::as_cause;
 use tidelog_operations::concurrently::each;
-use tidelog_state::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
+use tidelog_operations::dead_letters::DeadLetters;
+use tidelog_operations::{AdminClient, OperationError};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -19,12 +18,11 @@ use super::{ASKED_AT_ONCE, channel_names, queues};
 use crate::commands::health::text::field;
 use crate::confirm::{self, Consent};
 use crate::error::{CliError, Result};
+use crate::online;
 use crate::output::{Answer, Failure, Output, printable};
 use crate::times::to_the_second;
 use crate::values::channel_name;
 
-/// Most retries in one request. A node refuses it unless the queue has space for all.
-const RETRIES_MAX: usize = 256;
 /// Most gone records that the result names.
 const NAMED_MAX: usize = 100;
 
@@ -180,44 +178,36 @@ impl Queue {
         Unfinished { channel: self.channel.clone(), partition: self.log.partition, reason }
     }
 
-    /// Its first `max` dead letters, or `only` one.
+    fn dead_letters<'a>(&'a self, client: &'a AdminClient) -> DeadLetters<'a> {
+        DeadLetters { client, group: &self.group, channel: &self.channel, log: self.log }
+    }
+
+    /// Its first `max` dead letters with their reports, or `only` one.
     async fn read(
         &self,
-        client: &Client,
+        client: &AdminClient,
         only: Option<Offset>,
         max: usize,
-        with_reports: bool,
-    ) -> Result<Vec<DeadLetterInfo>, ClientError> {
-        let (mut all, mut from) = (Vec::new(), only.unwrap_or_default());
-        let max = if only.is_some() { max.min(1) } else { max };
-        while all.len() < max {
-            let count = u32::try_from(max - all.len()).unwrap_or(u32::MAX);
-            let page =
-                client.dead_letters(&self.group, &self.channel, self.log, from, count, with_reports).await?;
-            let Some(last) = page.last() else { break };
-            from = Offset(last.offset.get().saturating_add(1));
-            all.extend(page);
-        }
-        all.retain(|letter| only.is_none_or(|offset| offset == letter.offset));
-        Ok(all)
+    ) -> Result<Vec<DeadLetterInfo>> {
+        let letters = self.dead_letters(client);
+        Ok(match only {
+            Some(offset) if max > 0 => Vec::from_iter(letters.find(offset, true).await?),
+            _ => letters.list(Offset::ZERO, max, true).await?,
+        })
     }
 
     /// Retries or discards all its dead letters, or `only` one. `settled` has the progress, also after an error.
     async fn settle(
         &self,
-        client: &Client,
+        client: &AdminClient,
         only: Option<Offset>,
         action: DeadLetterAction,
         settled: &mut Settled,
-    ) -> Result<(), ClientError> {
-        let letters = self.read(client, only, DEAD_LETTERS_MAX + UNFINISHED_MAX, false).await?;
-        let offsets: Vec<Offset> = letters.into_iter().map(|letter| letter.offset).collect();
-        let most = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
-        for offsets in offsets.chunks(most) {
-            let part =
-                client.settle_dead_letters(&self.group, &self.channel, self.log, offsets, action).await?;
-            settled.done.extend(part.done);
-            settled.gone.extend(part.gone);
+    ) -> Result<(), OperationError> {
+        let letters = self.dead_letters(client);
+        let Some(offset) = only else { return letters.settle_all(action, settled).await };
+        if letters.find(offset, false).await?.is_some() {
+            letters.settle(&[offset], action, settled).await?;
         }
         Ok(())
     }
@@ -238,8 +228,9 @@ fn check_finished(unfinished: &[Unfinished], outcome: Outcome) -> Result<()> {
 pub(super) async fn list(client: &Client, List { selection, max }: List, output: &Output) -> Result<()> {
     let (known, unfinished) = by_answer(selection.queues(client).await?);
     let (names, only, mut letters) = (channel_names(client).await?, selection.offset.map(Offset), Vec::new());
+    let admin = online::admin(client);
     for queue in &known {
-        for info in queue.read(client, only, max.saturating_sub(letters.len()), true).await? {
+        for info in queue.read(&admin, only, max.saturating_sub(letters.len())).await? {
             let DeadLetterInfo { offset, deliveries, reason, letter, written_at, report } = info;
             let (report, text) =
                 (report.unwrap_or_default(), |text: String| (!text.is_empty()).then_some(text));
@@ -299,9 +290,10 @@ async fn settle(
 ) -> Result<()> {
     let (known, unfinished) = by_answer(queues);
     let only = selection.offset.map(Offset);
+    let admin = &online::admin(client);
     let settle = |queue: Queue| async move {
         let mut settled = Settled::default();
-        let error = queue.settle(client, only, action, &mut settled).await.err();
+        let error = queue.settle(admin, only, action, &mut settled).await.err();
         Ok::<_, CliError>((queue, settled, error))
     };
     let mut report = Report { group: selection.name.clone(), unfinished, ..Report::default() };
