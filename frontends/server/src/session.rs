@@ -39,9 +39,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_broker::{
-    AppendedRecords, Broker, BrokerError, ChannelAppend, LockedJob, Meter, Principal, QueueGateway, Share,
+    AppendedRecords, Broker, ChannelAppend, LockedJob, Meter, Principal, QueueGateway, Share,
 };
-use tidelog_messages::protocol::{Answer, ChannelOptions, NewChannel, Request};
+use tidelog_messages::protocol::{ChannelOptions, ErrorCode, NewChannel, TypedRequest, typed};
 
 pub use budget::{ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 pub use clients::{Clients, ConnectionLimits, RequestMemory};
@@ -103,26 +103,22 @@ impl Session {
     /// # Errors
     /// The channel was not created, unless [`SessionError::may_have_committed`].
     pub async fn create_channel(&self, name: &str, partitions: u32) -> Result<(), SessionError> {
-        let channels =
-            vec![NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None }];
-        let request = Request::CreateChannels { channels, options: ChannelOptions::default() };
-        let Answer::ChannelsCreated(results) = self.call(request).await? else {
-            return Err(BrokerError::Unexpected { outcome: "an answer of another kind".to_owned() }.into());
-        };
-        let mut errors = results.into_iter().filter_map(Result::err);
-        let failure = errors.find(|error| error.code != tidelog_messages::protocol::ErrorCode::ChannelExists);
-        failure.map_or(Ok(()), |error| Err(error.into()))
+        let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
+        match self.call(typed::create_channel(new, ChannelOptions::default())).await? {
+            Err(error) if error.code != ErrorCode::ChannelExists => Err(error.into()),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
-    /// Sends a request without records to the node that must answer it.
+    /// Sends a request without records to the node that must answer it, and returns the content of its answer.
     ///
     /// # Errors
     /// Nothing was done, unless [`SessionError::may_have_committed`].
-    pub async fn call(&self, request: Request) -> Result<Answer, SessionError> {
+    pub async fn call<T>(&self, request: TypedRequest<T>) -> Result<T, SessionError> {
         if let Some(revocation) = self.revocation() {
             return Err(SessionError::Revoked(revocation));
         }
-        Ok(self.threads.run(Box::pin(self.broker.call(request, Bytes::new())).as_mut()).await?)
+        Ok(self.threads.run(Box::pin(self.broker.ask(request)).as_mut()).await?)
     }
 
     /// Locks up to `count` jobs of a work queue. Returns none after `wait`.

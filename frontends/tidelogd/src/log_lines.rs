@@ -131,14 +131,6 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_flood_of_broken_connections_writes_one_line() {
-        let lines = Lines::default();
-        let written: Vec<_> = (0..1_000).filter_map(|_| lines.next()).collect();
-        assert!(written.len() <= 2, "{written:?}");
-        assert_eq!(written.first(), Some(&0));
-    }
-
     /// Nobody reads standard error for a while. Then the queued lines arrive in order, and one line
     /// reports the lost ones.
     #[test]

@@ -7,8 +7,8 @@ use tidelog_tls::scram;
 
 use super::{call, change};
 use crate::caller::HttpCaller;
-use tidelog_server::session::PASSWORD_BYTES_MAX;
 use crate::problem::Problem;
+use tidelog_server::session::PASSWORD_BYTES_MAX;
 
 /// The names of all users.
 pub(crate) async fn users(caller: &HttpCaller) -> Result<Vec<String>, Problem> {

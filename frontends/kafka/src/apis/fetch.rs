@@ -6,7 +6,6 @@
 //! answers every problem with `NOT_LEADER_OR_FOLLOWER`, after which clients ask the leader and keep their offset.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -75,12 +75,12 @@ pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
         one("group.max.size", Int, &groups.members_max),
         one("group.min.session.timeout.ms", Int, &groups.session_min.as_millis()),
         one("log.cleaner.enable", Boolean, &true),
-        one("max.connections", Int, &settings.limits.connections),
+        one("max.connections", Int, &client.shared.clients.limits().connections),
         one("max.request.partition.size.limit", Int, &PAGE_PARTITIONS_MAX),
         one("node.id", Int, &id),
         one("num.partitions", Int, &settings.default_partitions),
         one("offsets.retention.minutes", Int, &hours.saturating_mul(60)),
-        one("socket.request.max.bytes", Int, &settings.limits.bytes),
+        one("socket.request.max.bytes", Int, &client.shared.clients.limits().bytes),
         one("transaction.max.timeout.ms", Int, &limits.transaction_timeout.as_millis()),
     ])
 }

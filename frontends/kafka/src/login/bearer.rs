@@ -51,6 +51,13 @@ pub(crate) struct Intercepted {
 
 impl TokenSession {
     /// Also gives the roles to `broker`, which is that of the client.
+    /// Continues with a newer token, whose roles count from now on.
+    fn renewed(broker: &Broker, login: TokenLogin) -> Self {
+        let session = Self::new(&login);
+        broker.set_roles(login.roles);
+        session
+    }
+
     pub(crate) fn new(login: &TokenLogin) -> Self {
         let ends = Instant::now() + lifetime(login);
         Self { user: login.user.clone(), ends, held: Duration::ZERO, next: Login::Begun }
@@ -117,7 +124,7 @@ impl TokenSession {
             }
             Ok(login) => {
                 let response = accepted(&login);
-                *self = Self::begin(broker, login);
+                *self = Self::renewed(broker, login);
                 return Ok((header, response, None));
             }
             Err(denied) => denied,

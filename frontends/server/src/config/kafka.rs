@@ -15,6 +15,7 @@ use super::error::ConfigError;
 use crate::listeners::{ByListener, ListenerName, Security};
 
 impl Configuration {
+    /// How a listener for Kafka clients protects its connections.
     #[must_use]
     pub fn kafka_security(&self, listener: &ListenerName) -> Security {
         self.settings.kafka_security.get(listener).copied().unwrap_or_default()

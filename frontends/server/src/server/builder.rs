@@ -47,8 +47,8 @@ impl Builder {
     }
 
     /// Sets a key of `docs/reference/configuration.md`, such as `limits.memory` to `512MiB`. The start reports a wrong one.
-    pub fn set(mut self, key: &str, value: impl ToString) -> Self {
-        self.keys.push((key.to_owned(), value.to_string()));
+    pub fn set(mut self, key: &str, value: impl std::fmt::Display) -> Self {
+        self.keys.push((key.to_owned(), format!("{value}")));
         self
     }
 

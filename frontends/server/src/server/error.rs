@@ -9,13 +9,15 @@ use tidelog_engine::encryption::KeySourceError;
 use tidelog_tls::TlsError;
 use tidelog_wire::ids::NodeId;
 
+use crate::config::ConfigError;
+
 /// Why the node does not run.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the variants")]
 pub enum ServerError {
     #[error(transparent)]
-    Configuration(#[from] crate::config::ConfigError),
+    Configuration(Box<ConfigError>),
     /// An address is in use, or does not belong to this machine.
     #[error("E2208 key `{key}`: cannot open {address}: {source}; free the address, or configure another one")]
     Address { key: &'static str, address: SocketAddr, source: io::Error },
@@ -91,6 +93,12 @@ pub enum ServerError {
     Archive(#[from] tidelog_archive::ObjectError),
     #[error("E2212 cannot {action}: {source}; check the limits of the process, then start again")]
     System { action: &'static str, source: io::Error },
+}
+
+impl From<ConfigError> for ServerError {
+    fn from(error: ConfigError) -> Self {
+        Self::Configuration(Box::new(error))
+    }
 }
 
 impl ServerError {

@@ -2,6 +2,7 @@
 
 use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorReply, Retry};
+use tidelog_wire::codes::Code;
 
 use super::{Revocation, ShareInUse};
 
@@ -60,6 +61,12 @@ pub enum SessionError {
 }
 
 impl SessionError {
+    /// The code of the error, such as E2251.
+    #[must_use]
+    pub fn code(&self) -> Option<Code> {
+        Code::of(self)
+    }
+
     /// Whether the call may have taken effect. Repeat an append then only with an idempotency key.
     #[must_use]
     pub fn may_have_committed(&self) -> bool {

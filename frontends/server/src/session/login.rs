@@ -6,7 +6,8 @@
 use tidelog_broker::{Broker, Principal};
 use tidelog_messages::protocol::TokenLogin;
 use tidelog_tls::scram::ScramKeys;
-use tidelog_tls::{Credentials, HostCredentials, PeerCertificate};
+use tidelog_tls::{Credentials, HostCredentials};
+use tidelog_wire::certificates::PeerCertificate;
 
 /// What a client has proven.
 #[derive(Clone, Debug)]
@@ -80,7 +81,7 @@ impl Login {
             Self::Observer | Self::Anonymous => std::future::pending().await,
             Self::Password { user, keys } => access.login_ended(user.clone(), keys.clone()).await,
             Self::Token(token) | Self::RenewedToken(token) => {
-                access.token_login_ended(token.user.clone()).await
+                access.token_login_ended(token.user.clone()).await;
             }
             Self::Certificate { certificate, authority, .. } => {
                 // Boxed, so that the other logins do not pay for this state.

@@ -11,12 +11,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_broker::{BrokerError, Isolation, ResponseBudget as _};
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{
-    Answer, FoundRecord, Request, Search, SearchAnswer, SearchPage, SearchRequest, SearchStart,
-};
+use tidelog_messages::protocol::{FoundRecord, Search, SearchPage, SearchStart, typed};
 use tidelog_wire::ids::{LogId, Partition};
 use tokio::time::{Instant, timeout_at};
 
@@ -160,13 +157,7 @@ impl Session {
 
     async fn step(&self, mut search: Search, bytes_max: usize) -> Result<Box<SearchPage>, SessionError> {
         search.bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
-        let request = Request::Search(SearchRequest::Step(Box::new(search)));
-        let Answer::Search(SearchAnswer::Page(page)) =
-            Box::pin(self.broker.call(request, Bytes::new())).await?
-        else {
-            return Err(BrokerError::Unexpected { outcome: "an answer of another kind".to_owned() }.into());
-        };
-        Ok(page)
+        Ok(Box::pin(self.broker.ask(typed::search_step(search))).await?)
     }
 
     /// The bytes of records that the client's share can spare for a page of `search` at the moment.

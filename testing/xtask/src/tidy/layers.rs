@@ -1,5 +1,4 @@
-//! A crate depends only on the crates that the map in ARCHITECTURE.md allows. The listeners use only the broker,
-//! and the replicated state and the operations use neither tokio nor the network.
+//! A crate depends only on the crates that the map in ARCHITECTURE.md allows. The replicated state and the operations use neither tokio nor the network.
 
 use super::{Report, numbered};
 use crate::tree::Tree;
@@ -42,10 +41,18 @@ const CRATES: &[Crate] = &[
         uses: "archive engine messages node state wire",
     },
     Crate {
-        name: "frontends",
-        folder: "frontends",
-        uses: "archive broker consensus engine kafka-client messages mirror node oidc operations schemas state tls wire",
+        name: "server",
+        folder: "frontends/server",
+        uses: "archive broker consensus engine kafka-client messages mirror node oidc schemas state tls wire",
     },
+    Crate { name: "native", folder: "frontends/native", uses: "broker messages server tls wire" },
+    Crate { name: "kafka", folder: "frontends/kafka", uses: "broker messages server tls wire" },
+    Crate {
+        name: "http",
+        folder: "frontends/http",
+        uses: "archive broker engine messages oidc operations server tls wire",
+    },
+    Crate { name: "tidelogd", folder: "frontends/tidelogd", uses: "broker http kafka native server" },
     Crate {
         name: "tools",
         folder: "tools",
@@ -75,14 +82,8 @@ const CRATES: &[Crate] = &[
     },
     Crate { name: "pairs", folder: "testing/pairs", uses: "" },
     Crate { name: "xtask", folder: "testing/xtask", uses: "" },
-    Crate { name: "benches", folder: "benches", uses: "client engine frontends messages tls tools wire" },
+    Crate { name: "benches", folder: "benches", uses: "client engine messages tls tools wire" },
 ];
-
-/// The modules that translate a protocol. Only the server beside them starts a node.
-const LISTENERS: [&str; 3] = ["frontends/src/admin", "frontends/src/kafka", "frontends/src/native"];
-
-/// The crates that a listener reaches only through the broker.
-const BEHIND_BROKER: [&str; 3] = ["tidelog_consensus", "tidelog_node", "tidelog_state"];
 
 /// The crates whose results must not depend on the machine: replicas must agree, and the simulator must repeat a run.
 const DETERMINISTIC: [&str; 2] = ["consensus/state", "broker/operations"];
@@ -101,15 +102,6 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
                     line,
                     format!("{folder} must not depend on {library}; see ARCHITECTURE.md"),
                 );
-            }
-        }
-    }
-    for (path, text) in
-        tree.texts("rs").filter(|(path, _)| LISTENERS.iter().any(|module| path.starts_with(module)))
-    {
-        for (line, content) in numbered(text) {
-            if let Some(used) = BEHIND_BROKER.iter().find(|name| content.contains(*name)) {
-                report.add(path, line, format!("a listener must not use {used}; give the broker a method"));
             }
         }
     }
