@@ -170,14 +170,9 @@ fn tokio_in_the_replicated_state_is_found() {
 }
 
 #[test]
-fn a_listener_that_bypasses_the_broker_is_found() {
-    for item in ["tidelog_consensus::core::Role", "tidelog_state::command::Command", "tidelog_node::Node"] {
-        let findings = with("frontends/src/kafka.rs", &format!("//! Kafka.\nuse {item};\n"));
-        assert!(
-            findings.iter().any(|finding| finding.contains(":2: layers: a listener must not")),
-            "{findings:?}"
-        );
-    }
+fn a_front_end_that_bypasses_the_broker_is_found() {
+    let manifest = "[package]\n[dependencies]\ntidelog-node.workspace = true\n";
+    assert_only(&with("frontends/kafka/Cargo.toml", manifest), "kafka must not depend on node");
 }
 
 #[test]
