@@ -3,7 +3,7 @@
     build.py PROGRAMS OUT CARGO_DEB CARGO_CYCLONEDX
 
 1. Stage `bin/` and `share/`: stripped programs, manual pages, completions, licences and SBOM.
-2. cargo-deb packs them with the unit, as `[package.metadata.deb]` in frontends/Cargo.toml says.
+2. cargo-deb packs them with the unit, as `[package.metadata.deb]` in frontends/tidelogd/Cargo.toml says.
 3. The tar file has the same folders, the unit, and the context for the image.
 
 The task fails if the Debian package is too large. OUT has only the results of this run.
@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PACKAGING = ROOT / "packaging"
 DEBIAN_BYTES_MAX = 20_000_000
 # Each program, and the folder of its crate.
-PROGRAMS = {"tidelog": "tools", "tidelogd": "frontends"}
+PROGRAMS = {"tidelog": "tools", "tidelogd": "frontends/tidelogd"}
 COMPLETIONS = {
     "bash": "bash-completion/completions/{}",
     "zsh": "zsh/vendor-completions/_{}",
@@ -103,7 +103,7 @@ def stage_documents(stage, documents):
 
 
 def debian(cargo_deb, stage, out, version, environment):
-    manifest = tomllib.loads((ROOT / "frontends/Cargo.toml").read_text())
+    manifest = tomllib.loads((ROOT / "frontends/tidelogd/Cargo.toml").read_text())
     date = email.utils.formatdate(int(environment["SOURCE_DATE_EPOCH"])).replace("-0000", "+0000")
     changes = (
         f"tidelog ({version}-1) stable; urgency=medium\n\n  * Release {version}: see changelog.gz.\n\n"

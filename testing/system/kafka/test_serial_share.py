@@ -32,7 +32,7 @@ FUNCTIONS = {
 THREADS = dict.fromkeys(["checkpointer", "log-reader"], DISK)
 THREADS |= {"raft": CORE, "log-writer": WRITER, "apply": APPLY, "apply-pool": POOL}
 # A stack with one of these is deep enough to show that it has none of `FUNCTIONS`.
-OF_TASKS = ["tokio::runtime::", "tidelog_frontends::", "tidelog_broker::"]
+OF_TASKS = ["tokio::runtime::", "tidelog_kafka::", "tidelog_server::", "tidelog_broker::"]
 UNKNOWN_MAX = 0.1
 SAMPLES_MIN = 300
 RECORD = "perf record --event=cpu-clock --freq=397 --call-graph=dwarf,32768 --mmap-pages=32M --no-buildid"

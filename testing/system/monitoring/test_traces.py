@@ -57,7 +57,7 @@ def append(producer, count):
 
 def test_every_second_append_has_a_span_and_no_receiver_delays_it(cluster):
     # In a directory of its own, so that it does not replace the server of the other tests.
-    cluster.programs = install.cargo(ROOT / "frontends", "--features", "otlp") / "debug"
+    cluster.programs = install.cargo(ROOT / "frontends/tidelogd", "--features", "otlp") / "debug"
     receiver = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
     background(receiver.serve_forever)
     endpoint = f"http://127.0.0.1:{receiver.server_port}/v1/traces"

@@ -48,8 +48,9 @@ def build(commit, programs):
     with tempfile.TemporaryDirectory(dir=install.HOME) as source:
         run("git", "archive", "--output", f"{source}/files.tar", commit, cwd=ROOT)
         run("tar", "--extract", "--touch", "--file", "files.tar", cwd=source)
-        packages = ["--package", "tidelog-tools", "--package", "tidelog-frontends"]
-        install.run("cargo", "build", "--locked", "--bins", "--target-dir", target, *packages, cwd=source)
+        # The packages of the programs have changed their names.
+        wanted = ["--bin", "tidelog", "--bin", "tidelogd"]
+        install.run("cargo", "build", "--locked", "--target-dir", target, *wanted, cwd=source)
     programs.mkdir()
     for name in ["tidelog", "tidelogd"]:
         (target / "debug" / name).replace(programs / name)
