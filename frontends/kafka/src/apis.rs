@@ -1,5 +1,8 @@
 //! The served APIs. Each has a file that translates its requests into calls of the broker, and the results into its
 //! response. This file passes each request to its API. The two APIs of the login are in `super::login`.
+//!
+//! The simulation runs these files without a tokio runtime. So they take time and random numbers only from the
+//! [`Effects`](tidelog_broker::Effects) of the broker, spawn no task of tokio, and each `select!` is `biased`.
 
 mod authorized;
 mod configs;

@@ -101,6 +101,33 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// Opens the session of a client that has logged in.
+    pub(super) fn open(
+        shared: Arc<Shared>,
+        listener: Arc<Listener>,
+        login: Login,
+        from: SocketAddr,
+    ) -> Result<Self, Broken> {
+        let session = shared.clients.open(login, from)?;
+        Ok(Self {
+            listed: session.broker().list_connection(ClientProtocol::Kafka, from),
+            pipeline: session.broker().records().pipeline(),
+            session,
+            listener,
+            from,
+            fetches: AtomicUsize::new(0),
+            fetch_session: Mutex::default(),
+            share_session: std::sync::Mutex::default(),
+            has_closed: watch::Sender::new(false),
+            is_misdirected: AtomicBool::new(false),
+            is_held: AtomicBool::new(false),
+            is_librdkafka: AtomicBool::new(false),
+            zone_reads: Mutex::default(),
+            transactions: TransactionSession::default(),
+            shared,
+        })
+    }
+
     /// The broker, with the permissions of this client.
     pub(super) const fn broker(&self) -> &Arc<Broker> {
         self.session.broker()
@@ -368,24 +395,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     drop(entering);
     let token =
         if let Login::RenewedToken(token) = &login { Some(Box::new(TokenSession::new(token))) } else { None };
-    let session = shared.clients.open(login, from).map_err(Broken::from)?;
-    let client = Arc::new(Client {
-        listed: session.broker().list_connection(ClientProtocol::Kafka, from),
-        pipeline: session.broker().records().pipeline(),
-        session,
-        listener,
-        from,
-        fetches: AtomicUsize::new(0),
-        fetch_session: Mutex::default(),
-        share_session: std::sync::Mutex::default(),
-        has_closed: watch::Sender::new(false),
-        is_misdirected: AtomicBool::new(false),
-        is_held: AtomicBool::new(false),
-        is_librdkafka: AtomicBool::new(false),
-        zone_reads: Mutex::default(),
-        transactions: TransactionSession::default(),
-        shared,
-    });
+    let client = Arc::new(Client::open(shared, listener, login, from)?);
     client.introduce(&software);
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let mut throttle = Throttle::new(client.shared.draining.clone());

@@ -11,6 +11,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `connection` | order of answers, slow and hostile clients |
+//! | `direct` | a connection without a socket, for the simulation |
 //! | `frames`, `read_buffer`, `socket` | reads requests, and writes answers; notices a reset |
 //! | `login` | passwords and tokens |
 //! | `apis` | one file for each API |
@@ -27,6 +28,8 @@
 mod apis;
 mod brokers;
 mod connection;
+#[cfg(feature = "direct")]
+pub mod direct;
 mod errors;
 mod frames;
 mod login;
@@ -180,6 +183,27 @@ struct Shared {
     denials: Lines,
 }
 
+impl Shared {
+    fn new(clients: Arc<Clients>, settings: KafkaSettings) -> Self {
+        let broker = Arc::clone(clients.observer());
+        let logins = clients.limits().connections.div_ceil(2).min(broker.limits().memory.logins());
+        Self {
+            hashing: broker.access().hashing(login::HASHING_MAX),
+            sessions: Sessions::new(&broker),
+            share_sessions: ShareSessions::new(&broker),
+            clients,
+            observer: broker,
+            settings,
+            finishing: watch::Sender::new(false),
+            draining: watch::Sender::new(false),
+            login_limiter: LoginLimiter::new(logins),
+            queue: LoginLimiter::queue(settings.queued_logins),
+            lines: Lines::default(),
+            denials: Lines::default(),
+        }
+    }
+}
+
 /// The running front-end for Kafka clients.
 #[derive(Debug)]
 pub(crate) struct KafkaFrontEnd {
@@ -208,22 +232,7 @@ impl KafkaFrontEnd {
     /// Starts to serve `clients` on `sockets`.
     fn start(clients: Arc<Clients>, sockets: Vec<KafkaSocket>, settings: KafkaSettings) -> io::Result<Self> {
         let opened: Vec<_> = sockets.into_iter().map(KafkaSocket::open).collect::<io::Result<_>>()?;
-        let broker = Arc::clone(clients.observer());
-        let logins = clients.limits().connections.div_ceil(2).min(broker.limits().memory.logins());
-        let shared = Arc::new(Shared {
-            hashing: broker.access().hashing(login::HASHING_MAX),
-            sessions: Sessions::new(&broker),
-            share_sessions: ShareSessions::new(&broker),
-            clients,
-            observer: broker,
-            settings,
-            finishing: watch::Sender::new(false),
-            draining: watch::Sender::new(false),
-            login_limiter: LoginLimiter::new(logins),
-            queue: LoginLimiter::queue(settings.queued_logins),
-            lines: Lines::default(),
-            denials: Lines::default(),
-        });
+        let shared = Arc::new(Shared::new(clients, settings));
         let mut accepting = JoinSet::new();
         for (listener, socket) in opened {
             accepting.spawn(accept(socket, listener, Arc::clone(&shared)));

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_broker::Broker;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_kafka::direct::DirectListener;
 use tidelog_messages::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_messages::protocol::{
     AccessRequest, Answer, ChannelOptions, ChannelStart, Cluster as _, NewChannel, Request, RequestError,
@@ -85,6 +86,8 @@ pub struct Cluster {
     pub(crate) settings: Settings,
     pub(crate) store: Arc<Store>,
     nodes: Mutex<BTreeMap<u64, SimNode>>,
+    /// The Kafka front-end of each node that has started.
+    front_ends: Mutex<BTreeMap<u64, DirectListener>>,
     behaviour: Mutex<Behaviour>,
 }
 
@@ -103,6 +106,8 @@ pub struct Server {
     pub broker: Arc<Broker>,
     /// The node.
     pub handle: NodeHandle,
+    /// Its Kafka front-end.
+    pub(crate) kafka: DirectListener,
 }
 
 impl Server {
@@ -168,6 +173,7 @@ impl Cluster {
             // The incarnation follows from this number, and the producer ids of a cluster from its first incarnation.
             node.sessions = chance.draw() >> 1;
             node.limits.fetch_wait = Duration::from_secs(5);
+            node.kafka_address = Some(source::address(name, *voter));
             nodes.insert(voter.get(), node);
         }
         let (store, process) = (Arc::new(Store::new(chance.fork(1))), processes.begin(Arc::default()));
@@ -185,6 +191,7 @@ impl Cluster {
             settings,
             store,
             nodes: Mutex::new(nodes),
+            front_ends: Mutex::default(),
             behaviour: Mutex::new(Behaviour::new(chance.fork(4))),
         }
     }
@@ -216,7 +223,7 @@ impl Cluster {
         }
     }
 
-    /// If `process` belongs to this cluster, starts its mirrors as `tidelogd` does.
+    /// If `process` belongs to this cluster, starts its Kafka front-end and its mirrors as `tidelogd` does.
     pub(crate) fn note_start(&self, process: u64, handle: &NodeHandle) {
         let mut nodes = locked(&self.nodes);
         let Some(node) = nodes.get_mut(&handle.identity().node.get()) else { return };
@@ -224,6 +231,7 @@ impl Cluster {
             return;
         };
         running.handle = Some(handle.clone());
+        locked(&self.front_ends).insert(node.id.get(), source::front_end(&running.broker));
         let sources = Arc::new(source::Other(self.other.get().cloned().unwrap_or_default()));
         drop(tidelog_mirror::start(Arc::clone(&running.broker), handle.clone(), sources));
         self.tool.add(node);
@@ -239,6 +247,7 @@ impl Cluster {
         let remains = self.processes.kill(running.process.number);
         disk.crash(crash);
         drop(remains);
+        locked(&self.front_ends).remove(&node);
     }
 
     /// Changes the machine of a node, for example its disk or its clock.
@@ -256,7 +265,8 @@ impl Cluster {
         let nodes = locked(&self.nodes);
         let running = nodes.get(&node)?.running.as_ref()?;
         let (process, broker) = (running.process.clone(), Arc::clone(&running.broker));
-        Some(Server { process, broker, handle: running.handle.clone()? })
+        let kafka = locked(&self.front_ends).get(&node)?.clone();
+        Some(Server { process, broker, handle: running.handle.clone()?, kafka })
     }
 
     /// A random node that has started.

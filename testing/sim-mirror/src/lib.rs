@@ -1,7 +1,7 @@
 //! Simulates two clusters and the mirror between them, in one thread.
 //!
-//! The nodes, their brokers, the mirror and the operations are those that ship. They run on the processes, disks and
-//! networks of `tidelog-sim`, so a seed determines each run.
+//! The nodes, their brokers, the Kafka handlers, the mirror and the operations are those that ship. They run on the
+//! processes, disks and networks of `tidelog-sim`, so a seed determines each run.
 //!
 //! | module | content |
 //! |---|---|

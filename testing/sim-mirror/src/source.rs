@@ -2,31 +2,31 @@
 //!
 //! 1. A link belongs to one process of the source, and ends with it.
 //! 2. Each request and response passes Kafka's codec, so it has only the fields of its version.
-//! 3. `apis` and `fetch` answer from the broker of that process, with the permissions of one user.
-//! 4. If the cluster stands for Kafka, its records pass through a [`KafkaLog`], which does what tidelog never does.
+//! 3. The Kafka handlers of that process answer, with the permissions of one user. `listener` adds faults.
+//! 4. If the cluster stands for Kafka, `as_kafka` passes its records through a [`KafkaLog`], which does what tidelog never does.
 //!
-//! Not simulated: logins, TLS, and the Kafka front-end of `tidelogd`.
+//! Not simulated: sockets, logins, TLS and quotas.
 
-mod apis;
-mod fetch;
-mod groups;
+mod as_kafka;
 mod kafka_log;
-mod session;
+mod listener;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use tidelog_broker::{Broker, Principal, ProducePipeline};
-use tidelog_messages::kafka::{self, ApiKey, ApiVersion, Request, Response};
+use tidelog_messages::kafka::{self, ApiKey, ApiVersion, ApiVersionsRequest, Request, Response};
 use tidelog_mirror::source::{Link, SourceError, Sources};
 use tidelog_sim::chance::Chance;
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{LogId, NodeId};
 
 use crate::cluster::{Cluster, Server};
 use crate::journal::Seen;
 pub use kafka_log::KafkaLog;
 pub(crate) use kafka_log::placed;
+use listener::Listener;
+pub(crate) use listener::front_end;
 
 /// The user of all mirrors at their source.
 pub(crate) const USER: &str = "mirror";
@@ -34,6 +34,8 @@ pub(crate) const USER: &str = "mirror";
 pub(crate) const READER: &str = "reader";
 /// A mirror notices after this time that its connection is lost.
 const RESET_MS: u64 = 200;
+/// The version of the first request on a connection.
+const API_VERSIONS_VERSION: i16 = 3;
 
 /// What a source is, as mirrors see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +121,8 @@ impl Sources for Other {
                 None => cluster.any_server(),
             };
             let server = server.filter(|server| !cluster.behaviour().is_cut && !server.broker.is_cut_off());
-            let link: Box<dyn Link> = Box::new(Connection::new(source, cluster, server.ok_or_else(refused)?));
+            let connection = Connection::open(source, cluster, server.ok_or_else(refused)?).await;
+            let link: Box<dyn Link> = Box::new(connection.ok_or_else(refused)?);
             Ok(link)
         })
     }
@@ -130,12 +133,14 @@ fn unreachable(name: &str, address: &str) -> SourceError {
     SourceError::Unreachable { name: name.to_owned(), address: address.to_owned(), cause }
 }
 
-/// The end of a connection at the source.
-struct Listener {
-    cluster: Arc<Cluster>,
-    broker: Arc<Broker>,
-    pipeline: Arc<ProducePipeline>,
-    session: Mutex<Option<session::Session>>,
+/// The address of a node for Kafka clients. The port is one above its id, because 0 is no port.
+pub(crate) fn address(cluster: &str, node: NodeId) -> String {
+    format!("{cluster}:{}", node.get() + 1)
+}
+
+/// An encoded request or response, as a decoder takes it.
+fn without_size(frame: BytesMut) -> Bytes {
+    frame.freeze().slice(4..)
 }
 
 /// The end of a connection at the mirror.
@@ -149,26 +154,17 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(source: &str, cluster: Arc<Cluster>, server: Server) -> Self {
-        let mut versions = kafka::supported();
-        versions.retain(|offered| apis::SERVED.iter().any(|api| api.number() == offered.api_key));
-        for offered in versions.iter_mut().filter(|_| cluster.shape.product == Product::OldKafka) {
-            for (api, last) in [
-                (ApiKey::Fetch, 11),
-                (ApiKey::Metadata, 9),
-                (ApiKey::OffsetFetch, 7),
-                (ApiKey::FindCoordinator, 3),
-            ] {
-                if offered.api_key == api.number() {
-                    offered.max_version = last;
-                }
-            }
-        }
-        let broker = server.broker.serve_as(Principal::User(USER.to_owned()));
-        let (pipeline, restarts) = (broker.records().pipeline(), cluster.behaviour().restarts);
-        let address = format!("{}:{}", cluster.name, broker.node().get() + 1);
-        let listener = Arc::new(Listener { cluster, broker, pipeline, session: Mutex::default() });
-        Self { source: source.to_owned(), address, versions, restarts, server, listener }
+    /// Connects, and asks for the versions. `None` if that fails.
+    async fn open(source: &str, cluster: Arc<Cluster>, server: Server) -> Option<Self> {
+        let address = address(cluster.name, server.broker.node());
+        let restarts = cluster.behaviour().restarts;
+        let listener = Arc::new(Listener::accept(cluster, &server)?);
+        let connection =
+            Self { source: source.to_owned(), address, versions: Vec::new(), restarts, server, listener };
+        let request = Request::ApiVersions(ApiVersionsRequest::default());
+        let response = Box::pin(connection.exchange(API_VERSIONS_VERSION, request)).await?;
+        let Response::ApiVersions(offered) = response else { return None };
+        Some(Self { versions: offered.api_keys, ..connection })
     }
 
     fn is_open(&self) -> bool {
@@ -178,7 +174,7 @@ impl Connection {
 
     async fn exchange(&self, version: i16, request: Request) -> Option<Response> {
         let (api, cluster, listener) = (request.api(), &self.listener.cluster, Arc::clone(&self.listener));
-        let frame = kafka::encode_request(version, 0, None, &request).freeze().slice(4..);
+        let frame = without_size(kafka::encode_request(version, 0, None, &request));
         let request = kafka::decode_request(frame).ok().filter(|_| self.is_open())?;
         let response = self
             .server
@@ -195,7 +191,7 @@ impl Connection {
             cluster.journal.note(Seen::LostAnswer, &api);
             return None;
         }
-        let frame = kafka::encode_response(api, version, 0, &response).freeze().slice(4..);
+        let frame = without_size(kafka::encode_response(api, version, 0, &response));
         Some(kafka::decode_response(api, version, frame).ok().filter(|_| self.is_open())?.1)
     }
 }

@@ -184,6 +184,8 @@ pub struct SimNode {
     pub cluster: ClusterId,
     /// The limits of its broker.
     pub limits: Limits,
+    /// The address that it advertises to Kafka clients.
+    pub kafka_address: Option<String>,
     /// Whether its processes report each step of their raft groups.
     pub is_observed: bool,
     /// The disk. It survives a crash.
@@ -274,6 +276,7 @@ impl SimNode {
             id,
             cluster: CLUSTER,
             limits: LIMITS,
+            kafka_address: None,
             is_observed: true,
             disk,
             sessions: 0,
@@ -416,6 +419,7 @@ impl SimNode {
             addresses: Addresses {
                 peer: address.clone(),
                 native: address,
+                kafka: self.kafka_address.clone(),
                 zone: settings.zone_of(node).map(String::from),
                 zones: settings.zones.chars().filter(|zone| *zone != '-').map(String::from).collect(),
                 ..Addresses::default()

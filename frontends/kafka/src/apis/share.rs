@@ -49,7 +49,7 @@ async fn heartbeat(
         Err(error) => of_share_group(&error),
     };
     if ![ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::NOT_COORDINATOR].contains(&error_code) {
-        tokio::time::sleep(ERROR_PAUSE).await;
+        broker.effects().sleep(ERROR_PAUSE).await;
     }
     refusal!(ShareGroupHeartbeatResponse, (error_code, message))
 }

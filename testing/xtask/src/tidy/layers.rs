@@ -66,7 +66,7 @@ const CRATES: &[Crate] = &[
     Crate {
         name: "sim-mirror",
         folder: "testing/sim-mirror",
-        uses: "broker engine messages mirror node operations sim state wire",
+        uses: "broker engine kafka messages mirror node operations server sim state wire",
     },
     Crate { name: "crash", folder: "testing/crash", uses: "archive consensus engine state wire" },
     Crate { name: "testkit", folder: "testing/testkit", uses: "" },

@@ -51,7 +51,7 @@ pub(in crate::apis) async fn answer(
         Ok((lock, partitions)) => {
             let has_failed = partitions.values().any(|found| found.error_code != ErrorCode::NONE);
             if has_failed && partitions.values().all(|found| found.acquired_records.is_empty()) {
-                tokio::time::sleep(ERROR_PAUSE).await;
+                client.broker().effects().sleep(ERROR_PAUSE).await;
             }
             response.acquisition_lock_timeout_ms = millis(lock);
             response.node_endpoints =
@@ -62,7 +62,7 @@ pub(in crate::apis) async fn answer(
                 .collect();
         }
         Err((error_code, message)) => {
-            tokio::time::sleep(ERROR_PAUSE).await;
+            client.broker().effects().sleep(ERROR_PAUSE).await;
             (response.error_code, response.error_message) = (error_code, Some(message));
         }
     }

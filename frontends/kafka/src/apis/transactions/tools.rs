@@ -8,7 +8,6 @@ use tidelog_messages::kafka::{
     ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, TransactionTopic,
 };
 use tidelog_messages::protocol::{TransactionInfo, TransactionStatus, TransactionSummary};
-use tokio::time::timeout;
 
 use crate::errors::{self, Knows};
 
@@ -77,7 +76,7 @@ fn described(
 }
 
 pub(super) async fn list(broker: &Broker, request: ListTransactionsRequest) -> ListTransactionsResponse {
-    let selected = timeout(broker.limits().request, select(broker, &request)).await;
+    let selected = broker.effects().timeout(broker.limits().request, select(broker, &request)).await;
     let unknown = request.state_filters.into_iter().filter(|state| !STATES.contains(&state.as_str()));
     let none = ListTransactionsResponse { unknown_state_filters: unknown.collect(), ..Default::default() };
     match selected.unwrap_or(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)) {
