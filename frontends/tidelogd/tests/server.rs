@@ -6,6 +6,7 @@
 mod access;
 mod admin;
 mod cluster;
+mod conformance;
 mod kafka;
 mod kafka_client;
 mod process;

@@ -130,9 +130,9 @@ impl Cluster {
 /// One connection and one stream of the native protocol.
 pub(crate) struct Client {
     connection: quinn::Connection,
-    _endpoint: quinn::Endpoint,
+    endpoint: quinn::Endpoint,
     send: quinn::SendStream,
-    receive: quinn::RecvStream,
+    pub(crate) receive: quinn::RecvStream,
     received: BytesMut,
 }
 
@@ -143,18 +143,40 @@ impl Client {
         let (ca, cert, key) = (read("ca.pem"), read("client.pem"), read("client.key"));
         let file = |text| PemFile { path: dir, text };
         let credentials = Credentials::parse(&file(&ca), &file(&cert), &file(&key)).unwrap();
-        let config = tidelog_tls::client_config(&credentials, Protocol::Native).unwrap();
+        Self::connect_as(address, node, &credentials, None).await.expect("the node takes the connection")
+    }
+
+    /// Connects with a certificate, and perhaps with another receive window for each stream. `None` if the node refuses.
+    pub(crate) async fn connect_as(
+        address: SocketAddr,
+        node: NodeId,
+        credentials: &Credentials,
+        window_bytes: Option<u32>,
+    ) -> Option<Self> {
+        let mut config = tidelog_tls::client_config(credentials, Protocol::Native).unwrap();
+        if let Some(bytes) = window_bytes {
+            let mut transport = tidelog_tls::transport_config();
+            transport.stream_receive_window(bytes.into());
+            config.transport_config(transport.into());
+        }
         let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
         let name = tidelog_tls::node_name(node, credentials.cluster());
-        let connection = endpoint.connect_with(config, address, &name).unwrap().await.unwrap();
-        let (mut send, receive) = connection.open_bi().await.unwrap();
+        let connection = endpoint.connect_with(config, address, &name).unwrap().await.ok()?;
+        let (mut send, receive) = connection.open_bi().await.ok()?;
         let mut hello = BytesMut::new();
         Hello::new("test").encode(&mut hello).unwrap();
-        send.write_all(&hello).await.unwrap();
-        let mut client = Self { connection, _endpoint: endpoint, send, receive, received: BytesMut::new() };
-        let greeted = HelloAnswer::decode(&client.frame().await.unwrap()).unwrap();
+        send.write_all(&hello).await.ok()?;
+        let mut client = Self { connection, endpoint, send, receive, received: BytesMut::new() };
+        let greeted = HelloAnswer::decode(&client.frame().await?).unwrap();
         assert!(matches!(greeted, HelloAnswer::Welcome(_)));
-        client
+        Some(client)
+    }
+
+    /// A client on a further stream of the same connection.
+    pub(crate) async fn another_stream(&self) -> Self {
+        let (send, receive) = self.connection.open_bi().await.unwrap();
+        let connection = self.connection.clone();
+        Self { connection, endpoint: self.endpoint.clone(), send, receive, received: BytesMut::new() }
     }
 
     async fn frame(&mut self) -> Option<Frame> {

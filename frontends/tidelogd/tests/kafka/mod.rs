@@ -10,7 +10,7 @@ mod quotas;
 mod refusals;
 mod sessions;
 mod share_groups;
-mod transactions;
+pub(crate) mod transactions;
 mod zones;
 
 use std::net::SocketAddr;
@@ -103,13 +103,13 @@ fn stamped(range: Range<u32>, producer: Option<ProducerStamp>) -> Bytes {
     builder.build(producer).unwrap().into_bytes()
 }
 
-fn produce(partition: i32, records: Bytes, acks: i16) -> ProduceRequest {
+pub(crate) fn produce(partition: i32, records: Bytes, acks: i16) -> ProduceRequest {
     let data = PartitionProduceData { index: partition, records: Some(records) };
     let topic = TopicProduceData { name: TOPIC.to_owned(), partition_data: vec![data], ..Default::default() };
     ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }
 }
 
-fn fetch(partitions: &[(i32, i64, i32)], min_bytes: i32, max_wait_ms: i32) -> FetchRequest {
+pub(crate) fn fetch(partitions: &[(i32, i64, i32)], min_bytes: i32, max_wait_ms: i32) -> FetchRequest {
     let partitions = partitions.iter().map(|(partition, from, max)| FetchPartition {
         partition: *partition,
         fetch_offset: *from,
@@ -133,7 +133,7 @@ fn records(mut bytes: Bytes) -> Vec<(u64, Bytes)> {
     all
 }
 
-fn produced(response: Response) -> PartitionProduceResponse {
+pub(crate) fn produced(response: Response) -> PartitionProduceResponse {
     let Response::Produce(mut response) = response else { panic!("{response:?}") };
     response.responses.remove(0).partition_responses.remove(0)
 }

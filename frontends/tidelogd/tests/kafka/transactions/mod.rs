@@ -1,7 +1,7 @@
 //! Transactions of both protocols: what readers see, and what a node refuses.
 
 mod offsets;
-mod producer;
+pub(crate) mod producer;
 mod refused;
 
 use producer::{NEW, OLD, Producer, Versions, coordinator, init_request};

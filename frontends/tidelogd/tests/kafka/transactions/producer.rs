@@ -4,16 +4,16 @@ use super::*;
 
 /// The versions of a client.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Versions {
+pub(crate) struct Versions {
     pub(super) produce: i16,
     /// Of `EndTxn` and `TxnOffsetCommit`.
     pub(super) end: i16,
 }
 
 pub(super) const OLD: Versions = Versions { produce: 9, end: 3 };
-pub(super) const NEW: Versions = Versions { produce: 12, end: 5 };
+pub(crate) const NEW: Versions = Versions { produce: 12, end: 5 };
 
-pub(super) struct Producer {
+pub(crate) struct Producer {
     pub(super) client: Client,
     pub(super) versions: Versions,
     pub(super) id: &'static str,
@@ -37,7 +37,7 @@ pub(super) fn init_request(id: &str, transaction_timeout_ms: i32) -> InitProduce
 
 impl Producer {
     /// Begins a run. The connection is to the coordinator.
-    pub(super) async fn start(asked: SocketAddr, id: &'static str, versions: Versions) -> Self {
+    pub(crate) async fn start(asked: SocketAddr, id: &'static str, versions: Versions) -> Self {
         Self::start_with_timeout(asked, id, versions, 600_000).await
     }
 
@@ -100,7 +100,7 @@ impl Producer {
     }
 
     /// Writes a record as a client does: adds its partition if the protocol needs that, and retries.
-    pub(super) async fn write(&mut self, partition: i32, sequence: i32, number: u32) {
+    pub(crate) async fn write(&mut self, partition: i32, sequence: i32, number: u32) {
         if self.versions.produce < NEW.produce {
             assert_eq!(self.add(&[partition]).await, [GOOD]);
         }
@@ -144,7 +144,7 @@ impl Producer {
     }
 
     /// Ends the transaction, and continues with the epoch in the answer.
-    pub(super) async fn end(&mut self, committed: bool) -> ErrorCode {
+    pub(crate) async fn end(&mut self, committed: bool) -> ErrorCode {
         let (transactional_id, (producer_id, producer_epoch)) = (self.id.to_owned(), self.run);
         let request = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
         let ended = ask!(self.client, self.versions.end, EndTxn, request);
