@@ -80,6 +80,7 @@ const TASKS: &[(&str, &str)] = &[
     ),
     ("package [--programs DIR]", "make the tar file, the Debian package and the SBOM in TARGET/packages"),
     ("crates", "pack the embeddable crates, and compile each from its archive"),
+    ("examples", "copy the examples of the server out of the workspace, and compile them there"),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
     ("after-kill [ARGS]", "measure how a killed node with 10 GiB restarts: --mib N, --rounds N, --json"),
 ];
@@ -191,6 +192,7 @@ fn task_without_options(name: &str) -> Result<Task> {
         "defects" => steps::defects,
         "ruff" => system::ruff,
         "crates" => steps::crates,
+        "examples" => steps::examples,
         _ => return Err(Failure::Usage { problem: format!("there is no task `{name}`") }),
     })
 }

@@ -32,6 +32,8 @@ pub(crate) const PACKAGES: &str = "packages";
 /// The crates that users put into their programs, and those that these need.
 const EMBEDDABLE: [&str; 5] =
     ["tidelog-wire", "tidelog-messages", "tidelog-engine", "tidelog-tls", "tidelog-client"];
+/// The folders in `examples` that must compile outside of the workspace.
+const COPIED_EXAMPLES: [&str; 2] = ["key-value", "redis-streams"];
 /// The other workspaces that depend on our crates. Only longer checks build them.
 const DEPENDENTS: [&str; 2] = ["fuzz/Cargo.toml", "testing/system/queues/load/Cargo.toml"];
 
@@ -269,6 +271,32 @@ pub(crate) fn package(workspace: &Workspace, programs: Option<PathBuf>) -> Resul
 pub(crate) fn crates(workspace: &Workspace) -> Result<()> {
     let packages = EMBEDDABLE.into_iter().flat_map(|name| ["--package", name]);
     workspace.run(&cargo(["package", "--locked", "--allow-dirty"]).arguments(packages))
+}
+
+/// Copies each example of the server out of the workspace, and compiles it with the versions of our lock file.
+///
+/// The copies are in the temporary folder, because cargo would find our workspace above the target directory.
+pub(crate) fn examples(workspace: &Workspace) -> Result<()> {
+    let outside = std::env::temp_dir().join(format!("tidelog-examples-{}", std::process::id()));
+    workspace.run(&Program::new("mkdir").arguments([&outside]))?;
+    let checked =
+        COPIED_EXAMPLES.iter().try_for_each(|name| check_copy(workspace, name, &outside.join(name)));
+    workspace.run(&Program::new("rm").arguments(["-r"]).arguments([&outside]))?;
+    checked
+}
+
+#[expect(clippy::disallowed_methods, reason = "changes the paths in the manifest of a copy, as a user does")]
+fn check_copy(workspace: &Workspace, example: &str, copy: &Path) -> Result<()> {
+    workspace.run(&Program::new("cp").arguments(["-R", &format!("examples/{example}")]).arguments([copy]))?;
+    workspace.run(&Program::new("cp").arguments(["Cargo.lock"]).arguments([copy]))?;
+    let manifest = copy.join("Cargo.toml");
+    let root = format!("path = \"{}/", workspace.root.display());
+    std::fs::read_to_string(&manifest)
+        .and_then(|text| std::fs::write(&manifest, text.replace("path = \"../../", &root)))
+        .map_err(|source| Failure::Write { path: manifest.clone(), source })?;
+    let target = workspace.folder(Path::new("copied-examples"))?;
+    let check = cargo(["check", "--manifest-path"]).arguments([manifest]);
+    workspace.run(&check.variable("CARGO_TARGET_DIR", target))
 }
 
 /// Builds all programs, and returns the one with the given name.

@@ -83,6 +83,8 @@ const CRATES: &[Crate] = &[
     Crate { name: "pairs", folder: "testing/pairs", uses: "" },
     Crate { name: "xtask", folder: "testing/xtask", uses: "" },
     Crate { name: "benches", folder: "benches", uses: "client engine messages tls tools wire" },
+    Crate { name: "key-value", folder: "examples/key-value", uses: "server" },
+    Crate { name: "redis-streams", folder: "examples/redis-streams", uses: "http kafka native server" },
 ];
 
 /// The crates whose results must not depend on the machine: replicas must agree, and the simulator must repeat a run.
@@ -140,8 +142,8 @@ mod tests {
     use super::*;
 
     /// The top folders, from the lowest layer up.
-    const LAYERS: [&str; 8] =
-        ["engine", "protocol", "consensus", "broker", "frontends", "tools", "testing", "benches"];
+    const LAYERS: [&str; 9] =
+        ["engine", "protocol", "consensus", "broker", "frontends", "tools", "testing", "benches", "examples"];
 
     fn layer(name: &str) -> usize {
         let folder = CRATES.iter().find(|known| known.name == name).expect(name).folder;
