@@ -7,6 +7,7 @@ use tidelog_messages::protocol::{
     Request,
 };
 use tidelog_operations::mirror;
+use tidelog_wire::codes::Code;
 use tidelog_wire::ids::Offset;
 
 use super::ORDERS;
@@ -57,6 +58,12 @@ pub(super) fn says(found: &impl std::fmt::Debug, text: &str) {
     assert!(format!("{found:?}").contains(text), "{found:?}");
 }
 
+/// Checks that `found` lists a problem with the code of this number.
+#[track_caller]
+fn has_problem(found: &impl std::fmt::Debug, number: u16) {
+    says(found, &format!("{:?}", Code::new(number)));
+}
+
 #[test]
 fn a_promotion_leaves_no_record_and_no_topic_behind_and_then_watches_the_source() {
     World::small(Product::Kafka).play(async |World { old, new, .. }| {
@@ -64,11 +71,11 @@ fn a_promotion_leaves_no_record_and_no_topic_behind_and_then_watches_the_source(
         let seen = quiet(new).await;
         old.append(ORDERS, 1).await;
         new.catch_up(ORDERS).await;
-        says(&step(new, seen).await, "E2511");
+        has_problem(&step(new, seen).await, 2511);
 
         let seen = quiet(new).await;
         old.create("organs", 1, &[]).await;
-        says(&step(new, seen).await, "E2505");
+        has_problem(&step(new, seen).await, 2505);
         assert_eq!(new.status().await.state, MirrorState::Following);
 
         let promoted = new.promote().await;
@@ -127,7 +134,7 @@ fn a_failover_names_reused_offsets_and_the_old_side_keeps_its_records_until_a_re
         concern(new, MirrorConcernKind::SourceWritten, "uses the offsets 13..15").await;
 
         old.configure("orders", &[("read.only", "true")]).await;
-        says(&old.create_mirror("or*", true).await.not_adopted, "E2503");
+        has_problem(&old.create_mirror("or*", true).await.not_adopted, 2503);
         let recopy =
             || MirrorRequest::Recopy { name: name(), topics: vec!["orders".to_owned()], accept_loss: true };
         new.behaviour().is_cut = true;
@@ -171,9 +178,9 @@ fn only_an_operator_deletes_the_last_copy_of_a_deleted_topic() {
         let user = new.server(0).unwrap().broker.serve_as(principal);
         says(&user.answer(request).await, "Denied");
         let status = MirrorRequest::Status { name: None, topics: Vec::new(), partitions: false };
-        says(&user.answer(Request::Mirror(Box::new(status))).await, "E2522");
+        has_problem(&user.answer(Request::Mirror(Box::new(status))).await, 2522);
         says(&new.mirror(recopy).await, "E2504");
-        says(&step(new, None).await, "E2504");
+        has_problem(&step(new, None).await, 2504);
         assert_eq!(new.read(ORDERS).await.end, 3);
         new.done(delete()).await;
     });
@@ -186,7 +193,7 @@ fn an_open_transaction_and_a_hidden_topic_prevent_a_promotion() {
         new.follow("orders,secret").await;
         write(old, ORDERS, "undecided", Some(new_run(old).await)).await;
         new.catch_up(ORDERS).await;
-        says(&new.try_promote().await.unwrap_err(), "E2507");
+        has_problem(&new.try_promote().await.unwrap_err(), 2507);
         new_run(old).await;
 
         let all = rule_of_mirrors(ResourceKind::Channel);
@@ -194,7 +201,7 @@ fn an_open_transaction_and_a_hidden_topic_prevent_a_promotion() {
         old.done(Request::Access(AccessRequest::Allow(one))).await;
         old.done(Request::Access(AccessRequest::Withdraw(all.clone()))).await;
         old.create("secret", 1, &[]).await;
-        says(&new.try_promote().await.unwrap_err(), "E2541");
+        has_problem(&new.try_promote().await.unwrap_err(), 2541);
 
         old.done(Request::Access(AccessRequest::Allow(all))).await;
         assert_eq!(new.promote().await.channels.len(), 2);
