@@ -5,7 +5,7 @@
 //! end on SIGHUP, but check for renewed certificates. Commands started with `nohup` ignore SIGHUP
 //! and continue without a terminal.
 //!
-//! Not here: the signals of a node (`frontends`).
+//! Not here: the signals of a node (`tidelogd`).
 
 use std::future::poll_fn;
 use std::io;

@@ -9,7 +9,7 @@
 //! Administrators have no share, but what they hold counts for the others, except appends. The health verdict names a principal that has
 //! asked for more than its share within the last minute.
 //!
-//! Not here: the memory for requests, which waiting clients get by fair queuing (`tidelog-frontends`).
+//! Not here: the memory for requests, which waiting clients get by fair queuing (`tidelog-server`).
 
 mod budget;
 mod semaphore;

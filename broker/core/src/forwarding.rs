@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::transport::TransportError;
-use tidelog_messages::access::{Attributes, Operation};
+use tidelog_messages::access::Attributes;
 use tidelog_messages::protocol::{
     Answer, Cluster, ErrorCode, ErrorReply, Forwarded, PendingAnswer, QueueRequest, Request, Retry,
 };
@@ -175,10 +175,6 @@ impl Forwarder<'_> {
             let answered = local.answer(Arc::clone(self.context), request, payload).await;
             return answered.map_err(|error| error.reply());
         }
-        if self.context.is_observer() && (request.has_side_effects() || carries_records(&request)) {
-            // The receiver would take an observer for the node itself.
-            self.context.check_cluster(Operation::Alter).map_err(|error| error.reply())?;
-        }
         let unanswered = match request.has_side_effects() {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),
             false => not_reached(node),
@@ -188,6 +184,7 @@ impl Forwarder<'_> {
             certificate: self.context.certificate,
             request,
             payload: payload.to_vec(),
+            is_observer: self.context.is_observer(),
             attributes: Attributes {
                 roles: self.context.roles(),
                 address: self.context.address.map(|address| address.ip()),

@@ -3,7 +3,7 @@
 //!
 //! The broker calls consensus through the node's own handle ([`NodeHandle`]). It checks limits,
 //! validates a batch once, finds the group that carries a log, and waits for what a client waits
-//! for. The documentation of `tidelog-frontends` says what a front-end calls for what.
+//! for. A front-end gets a broker only from a session of `tidelog-server`.
 //!
 //! The broker exists before consensus has started, so that operators can watch a recovery. Until
 //! [`Broker::attach`] it answers [`BrokerError::NotReady`]. After [`Context::begin_stop`] it takes
@@ -37,7 +37,7 @@
 //! | `counts`, `limits`, `error` | counters; [`Limits`]; [`BrokerError`] |
 //! | `effects`, `mutex` | time, threads and random numbers; a mutex without poisoning |
 //!
-//! Not here: protocols (`tidelog-frontends`).
+//! Not here: protocols (the crates in `frontends/`).
 #![expect(
     clippy::wildcard_enum_match_arm,
     reason = "an outcome that does not belong to the command is a bug, and is reported as one"
@@ -270,7 +270,8 @@ impl Broker {
         self.features.keys.serve(&self.features.own).reload(loaded)
     }
 
-    /// Returns a broker that sees states and lists, but reads no record and changes nothing.
+    /// Returns a broker that sees states and lists, but reads no record and changes nothing. Each broker that it returns is
+    /// an observer too.
     #[must_use]
     pub fn observer(&self) -> Arc<Self> {
         Arc::new(self.serving(self.for_observer()))
@@ -286,6 +287,9 @@ impl Broker {
     /// As [`Broker::serve_as`]. Rules with a range hold only with an `address`, so front-ends pass it. Its port is 0 if that is unknown.
     #[must_use]
     pub fn serve_from(&self, principal: Principal, address: Option<SocketAddr>) -> Arc<Self> {
+        if self.is_observer() {
+            return self.observer();
+        }
         Arc::new(self.serving(self.for_caller(Some(principal), address, None)))
     }
 

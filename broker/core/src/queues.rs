@@ -31,7 +31,7 @@
 //! | `letters` | dead letters |
 //! | `timers` | starts the tasks that no client needs, and deletes the queues of deleted groups |
 //!
-//! Not here: the replicated state (`tidelog_state::queues`), and Kafka's share sessions (`tidelog-frontends`).
+//! Not here: the replicated state (`tidelog_state::queues`), and Kafka's share sessions (`tidelog-kafka`).
 
 mod ahead;
 mod delays;

@@ -158,10 +158,15 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
                 return coordinator.answer(&bytes).await;
             }
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
-            let Forwarded { principal, certificate, request, payload, attributes } = forwarded;
+            let Forwarded { principal, certificate, request, payload, attributes, is_observer } = forwarded;
             let (node, what, is_unlimited) = (own.node(), request.name(), carries_records(&request));
             let address = attributes.address.map(|ip| (ip, 0).into());
-            let broker = own.serving(own.for_caller(principal, address, certificate));
+            let caller = if is_observer {
+                own.for_observer()
+            } else {
+                own.for_caller(principal, address, certificate)
+            };
+            let broker = own.serving(caller);
             broker.set_roles(attributes.roles);
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
             let encoded = Forwarded::encode_answer(&answer)

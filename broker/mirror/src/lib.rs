@@ -16,7 +16,7 @@
 //! | `promotion`, `watch` | the leader of the meta group | makes channels writable; finds later records at the source |
 //! | `jobs`, `verify`, `tail` | the leader of each log | long work for a command: compares both sides; sends records back |
 //!
-//! Not here: the replicated state (`tidelog_state::mirrors`), sockets and files (`tidelog-frontends`), and procedures of
+//! Not here: the replicated state (`tidelog_state::mirrors`), sockets and files (`tidelog-server`), and procedures of
 //! many requests (`tidelog-operations`).
 
 mod adoption;

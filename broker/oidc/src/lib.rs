@@ -12,7 +12,7 @@
 //! | `http` | requests to the provider, and its discovery document |
 //! | `console` | the authorization code flow |
 //!
-//! Not here: which names and roles a cluster accepts (`tidelog-broker`), and sessions (`tidelog-frontends`).
+//! Not here: which names and roles a cluster accepts (`tidelog-broker`), and sessions (`tidelog-server`).
 #![expect(
     clippy::missing_errors_doc,
     reason = "each `Error` names its cause, and nobody is logged in after one"

@@ -78,14 +78,22 @@ impl DeadLetters<'_> {
         Ok(())
     }
 
-    /// As [`DeadLetters::settle`], for all dead letters. It lists them before it settles the first one. So it does not
-    /// retry a record that dies again meanwhile, and workers that keep failing do not prolong it.
+    /// As [`DeadLetters::settle`], for all dead letters, a page at a time. The pages ascend, so it does not retry a record
+    /// that dies again meanwhile. It ends after as many letters as a queue can have.
     ///
     /// # Errors
     /// As [`DeadLetters::settle`].
     pub async fn settle_all(self, action: DeadLetterAction, settled: &mut Settled) -> Result<()> {
-        let letters = self.list(Offset::ZERO, DEAD_LETTERS_MAX + UNFINISHED_MAX, false).await?;
-        let offsets: Vec<Offset> = letters.into_iter().map(|letter| letter.offset).collect();
-        self.settle(&offsets, action, settled).await
+        let mut from = Offset::ZERO;
+        for _ in 0..(DEAD_LETTERS_MAX + UNFINISHED_MAX).div_ceil(DEAD_LETTERS_PER_REQUEST_MAX) {
+            let page = self.list(from, DEAD_LETTERS_PER_REQUEST_MAX, false).await?;
+            let offsets: Vec<Offset> = page.into_iter().map(|letter| letter.offset).collect();
+            self.settle(&offsets, action, settled).await?;
+            match offsets.last().filter(|_| offsets.len() >= DEAD_LETTERS_PER_REQUEST_MAX) {
+                Some(last) => from = Offset(last.get().saturating_add(1)),
+                None => break,
+            }
+        }
+        Ok(())
     }
 }

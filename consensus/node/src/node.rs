@@ -18,6 +18,7 @@ impl Node {
     /// # Errors
     /// [`StartError`]: the node does not run.
     pub async fn start(mut config: NodeConfig) -> Result<NodeHandle, StartError> {
+        config.fatal = config.fatal.renewed();
         let executor = Arc::clone(&config.executor);
         let watchdog = Watchdog::new(Arc::clone(&config.clock));
         config.executor = watchdog.executor(config.executor);

@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 /// The code of an error: `E` and four digits. It never changes, and `tidelog explain` prints its page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(inline, with = "String"))]
 #[serde(into = "String")]
 pub struct Code(u16);
@@ -44,6 +44,12 @@ impl Code {
 impl Display for Code {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "E{:04}", self.0)
+    }
+}
+
+impl fmt::Debug for Code {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Display::fmt(self, out)
     }
 }
 

@@ -84,6 +84,8 @@ fn session_of(
         (None, WithoutLogin::Anonymous) => Login::Anonymous,
         (None, WithoutLogin::View | WithoutLogin::Nothing) => Login::Observer,
     };
+    // The old session may count for the same principal.
+    connection.session.send_replace(None);
     let session = Arc::new(state.clients.open(proof, (from, 0).into())?);
     let open = OpenSession { from, login: login.cloned(), session: Arc::clone(&session) };
     connection.session.send_replace(Some(open));

@@ -192,6 +192,10 @@ async fn answer(
     let is_repeatable = parts.method.is_safe();
     let handled = next.run(Request::from_parts(parts, Body::from(bytes)));
     let response = caller.session().threads().run(std::pin::pin!(handled)).await;
+    if is_repeatable {
+        // The handler may have waited, for example for a quota.
+        caller.session().check_login()?;
+    }
     if !has_type(response.headers(), "text/event-stream") {
         return counted(response, caller.session(), is_repeatable, place).await;
     }

@@ -1,7 +1,8 @@
 //! Logins that the node remembers, so that a request needs no hash of a password.
 //!
 //! 1. A browser gets a random secret for its cookie. A program sends its password with each request, and its login is
-//!    remembered too. The table has only hashes of these secrets.
+//!    remembered too. The table has only hashes of these secrets. A password counts only from addresses at which it was
+//!    hashed. Otherwise a guesser with many addresses would pass the limits for hashes.
 //! 2. A login ends after [`LOGIN_LIFETIME`], when its user is removed or gets another password, and when too
 //!    many newer ones exist.
 //! 3. A bearer token is checked with each request, and is not in the table. A browser that returns from the OIDC provider
@@ -11,7 +12,7 @@
 //!
 //! Not here: the check of a password, and the limits for guesses ([`Clients::log_in`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +38,8 @@ pub(super) const LOGINS_PER_USER_MAX: usize = 32;
 const LOGINS_MAX: usize = 1024;
 /// Logins at the provider that are under way or have just begun. One address gets an eighth of them.
 const SIGN_ONS_MAX: usize = 128;
+/// Most addresses that the login of a program remembers.
+const ADDRESSES_MAX: usize = 4096;
 const PENALTY: Duration = Duration::from_secs(1);
 /// Used forms that are stored for a login, and for all callers without one.
 const USED_FORMS_MAX: usize = 1 << 10;
@@ -65,6 +68,8 @@ pub(super) struct KnownLogin {
     pub(super) user: String,
     pub(super) login: Login,
     clients: Arc<Clients>,
+    /// The addresses from which a program has proven its password.
+    addresses: Mutex<BTreeSet<IpAddr>>,
     /// Its key in the table.
     id: Vec<u8>,
     began: Instant,
@@ -82,6 +87,18 @@ impl KnownLogin {
             () = tokio::time::sleep_until(self.began + self.lifetime) => {}
             _ = self.clients.revoked(&self.login) => {}
         }
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_address(&self, from: IpAddr) {
+        let mut addresses = self.addresses();
+        if addresses.len() >= ADDRESSES_MAX {
+            addresses.clear();
+        }
+        addresses.insert(from);
     }
 
     /// The roles in its token.
@@ -171,16 +188,18 @@ impl Logins {
         // Before the lookup, which would otherwise answer guesses without any limit.
         let attempt = self.clients.begin_login(&user, from).await?;
         let id = self.id("basic", &format!("{user}:{password}"));
-        if let Some(known) = self.find(&id) {
+        if let Some(known) = self.find(&id).filter(|known| known.addresses().contains(&from)) {
             attempt.succeed();
             return Ok(known);
         }
         let login = Box::pin(attempt.check(&password)).await?;
         // A parallel request may have logged in meanwhile.
-        match self.find(&id) {
-            Some(known) => Ok(known),
-            None => Ok(self.keep(id, self.remembered(user, login, self.lifetime)?)),
-        }
+        let known = match self.find(&id) {
+            Some(known) => known,
+            None => self.keep(id, self.remembered(user, login, self.lifetime)?),
+        };
+        known.add_address(from);
+        Ok(known)
     }
 
     pub(super) fn end(&self, known: &Arc<KnownLogin>) {
@@ -205,6 +224,7 @@ impl Logins {
             user,
             login,
             clients: Arc::clone(&self.clients),
+            addresses: Mutex::default(),
             id: Vec::new(),
             began: Instant::now(),
             lifetime,

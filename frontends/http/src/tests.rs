@@ -5,6 +5,7 @@ mod applications;
 mod bad_input;
 mod client;
 mod console;
+mod limits;
 mod logins;
 mod operations;
 mod share_groups;

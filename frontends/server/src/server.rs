@@ -31,6 +31,8 @@ mod run;
 mod schemas;
 pub(crate) mod sources;
 mod start;
+#[cfg(test)]
+mod tests;
 #[cfg(feature = "otlp")]
 mod traces;
 

@@ -73,7 +73,7 @@ pub struct Session {
     /// The memory that the last read has reserved for its answer.
     prepared: Mutex<Option<ResponseBudget>>,
     threads: ThreadShare,
-    _connection: Share,
+    _connection: Option<Share>,
 }
 
 /// Why a session is over. The front-end must close its connection.
@@ -94,6 +94,7 @@ impl Session {
     /// # Errors
     /// No record is stored, unless [`SessionError::may_have_committed`].
     pub async fn append(&self, append: ChannelAppend<'_>) -> Result<AppendedRecords, SessionError> {
+        self.check_confirmed()?;
         let revoked = self.revoked().map(SessionError::Revoked);
         self.threads.run(pin!(self.broker.append_records_unless(append, revoked))).await
     }
@@ -115,10 +116,14 @@ impl Session {
     /// # Errors
     /// Nothing was done, unless [`SessionError::may_have_committed`].
     pub async fn call<T>(&self, request: TypedRequest<T>) -> Result<T, SessionError> {
-        if let Some(revocation) = self.revocation() {
-            return Err(SessionError::Revoked(revocation));
+        self.check_confirmed()?;
+        self.check_login()?;
+        let is_read = !request.request().has_side_effects();
+        let content = self.threads.run(Box::pin(self.broker.ask(request)).as_mut()).await?;
+        if is_read {
+            self.check_login()?;
         }
-        Ok(self.threads.run(Box::pin(self.broker.ask(request)).as_mut()).await?)
+        Ok(content)
     }
 
     /// Locks up to `count` jobs of a work queue. Returns none after `wait`.
@@ -145,10 +150,13 @@ impl Session {
     /// # Errors
     /// Nothing was reserved, and the client's share has no space at the moment. The error is the answer.
     pub fn answer(&self, answer: Bytes) -> Result<Vec<Bytes>, Bytes> {
-        let prepared = self.replace_prepared(None);
-        let is_prepared = prepared.is_some();
-        let mut budget = prepared.unwrap_or_else(|| self.response_memory());
-        if !budget.resize_at_once(self.clients.limits().counted(answer.len())) && !is_prepared {
+        if let Some(mut budget) = self.replace_prepared(None) {
+            // The reservation was an estimate. Later reads wait until a larger answer is sent.
+            budget.overdraw(answer.len());
+            return Ok(pieces(answer, budget));
+        }
+        let mut budget = self.response_memory();
+        if !budget.resize_at_once(self.clients.limits().counted(answer.len())) {
             return Err(answer);
         }
         Ok(pieces(answer, budget))
@@ -198,9 +206,19 @@ impl Session {
         }
     }
 
-    /// Why the login no longer holds, as far as this node knows now.
-    fn revocation(&self) -> Option<Revocation> {
-        tokio::task::unconstrained(self.revoked()).now_or_never()
+    /// Checks that the login still holds, as far as this node knows now.
+    ///
+    /// # Errors
+    /// [`SessionError::Revoked`].
+    pub fn check_login(&self) -> Result<(), SessionError> {
+        let revocation = tokio::task::unconstrained(self.revoked()).now_or_never();
+        revocation.map_or(Ok(()), |revocation| Err(SessionError::Revoked(revocation)))
+    }
+
+    /// A node that is cut off cannot learn of a new password. The broker refuses other users, but not administrators.
+    fn check_confirmed(&self) -> Result<(), SessionError> {
+        let is_user = matches!(self.login, Login::Password { .. } | Login::Token(_) | Login::RenewedToken(_));
+        if is_user && self.broker.is_cut_off() { Err(SessionError::UsersUnconfirmed) } else { Ok(()) }
     }
 
     /// Runs a read in the turns of the principal. It returns nothing that has arrived after a revocation.
@@ -208,13 +226,16 @@ impl Session {
         &self,
         work: impl Future<Output = Result<T, SessionError>>,
     ) -> Result<T, SessionError> {
+        self.check_confirmed()?;
         let work = pin!(work);
         let result = tokio::select! {
             biased;
             revocation = seldom(self.revoked()) => return Err(SessionError::Revoked(revocation)),
             result = self.threads.run(work) => result,
         };
-        self.revocation().map_or(result, |revocation| Err(SessionError::Revoked(revocation)))
+        self.check_login()?;
+        self.check_confirmed()?;
+        result
     }
 
     fn replace_prepared(&self, budget: Option<ResponseBudget>) -> Option<ResponseBudget> {

@@ -12,7 +12,7 @@
 //! Both use the directory of `tidelog_tools::local`. The chaos test has its own flags and reports,
 //! and uses only [`Process`].
 //!
-//! Not here: clients that send malformed or pipelined frames (`frontends/tests`).
+//! Not here: clients that send malformed or pipelined frames (`frontends/tidelogd/tests`).
 
 #![expect(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure ends the test")]
 #![expect(clippy::disallowed_methods, reason = "the files of real processes")]

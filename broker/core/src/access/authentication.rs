@@ -7,7 +7,7 @@
 //! The salt of a user follows from one cluster id and the name, whether the user exists or not, and both cost the same
 //! time. So a login does not reveal which users exist.
 //!
-//! Not here: the messages of a login, sessions, and pauses after a wrong password (`tidelog-frontends`).
+//! Not here: the messages of a login, sessions, and pauses after a wrong password (`tidelog-server`).
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 //! It never shortens a name or drops a role: the first could give the rights of another user, and the second could escape a
 //! denial.
 //!
-//! Not here: signatures and claims (`tidelog-oidc`), and sessions (`tidelog-frontends`).
+//! Not here: signatures and claims (`tidelog-oidc`), and sessions (`tidelog-server`).
 
 use std::sync::Arc;
 

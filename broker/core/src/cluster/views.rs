@@ -204,8 +204,10 @@ impl ClusterAdmin<'_> {
     /// records, so the client must be allowed to read them.
     fn logs(self, handle: &NodeHandle) -> Vec<LogInfo> {
         let catalogue = handle.catalogue();
-        let may_read =
-            |channel: &&Channel| self.context.may(Operation::Read, ResourceKind::Channel, &channel.name);
+        let may_read = |channel: &&Channel| {
+            self.context.is_observer()
+                || self.context.may(Operation::Read, ResourceKind::Channel, &channel.name)
+        };
         let logs = catalogue.channels().filter(may_read).flat_map(Channel::logs);
         let here = logs.filter_map(|(log, group)| {
             let reader = handle.reader(log)?;

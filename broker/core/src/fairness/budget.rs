@@ -289,6 +289,15 @@ impl Share {
             .inspect_err(|refused| self.budget.note(refused, amount, Need::Held))
     }
 
+    /// Takes `more`, also beyond the owner's share and the total. For memory that is in use already. Further requests fail
+    /// until enough is free again.
+    pub fn overdraw(&mut self, more: u64) {
+        let mut state = self.budget.state.lock();
+        self.amount += more;
+        state.used += more;
+        *state.used_by.entry(self.owner.clone()).or_default() += more;
+    }
+
     fn resize_beside(&mut self, amount: u64, stored: Stored) -> Result<(), InUse> {
         if amount == self.amount {
             return Ok(());

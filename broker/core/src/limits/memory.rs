@@ -7,7 +7,7 @@
 //! The nodes of a cluster may have different limits. So no budget here decides what a replica stores, or which entries it
 //! can take from its leader.
 //!
-//! Not here: how much memory the machine has, and the keys that override a budget (`tidelog-frontends`).
+//! Not here: how much memory the machine has, and the keys that override a budget (`tidelog-server`).
 
 use tidelog_consensus::core::CoreLimits;
 use tidelog_consensus::transport::TransportTuning;

@@ -2,7 +2,7 @@
 //!
 //! An append that is not sampled costs one atomic addition.
 //!
-//! Not here: the export (`tidelog-frontends`).
+//! Not here: the export (`tidelog-server`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

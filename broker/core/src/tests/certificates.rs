@@ -42,6 +42,7 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
     assert_eq!(stolen.records().chain_at(log, Offset(0)).await, Err(revoked.clone()));
     let (principal, request) = (stolen.principal.clone(), Request::Cluster);
     let forwarded = Forwarded {
+        is_observer: false,
         principal,
         certificate: Some(id),
         request,

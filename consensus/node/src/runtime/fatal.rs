@@ -4,12 +4,16 @@
 //! after a panic on a thread of the node. It is then unknown which data is durable. The caller of
 //! `Node::start` provides the hook that ends the process. The next start recovers what is on disk.
 //!
+//! A program that embeds the node keeps its process, so its hook returns. A later sync may then succeed although data of the
+//! failed one is lost. So from the first failure on, no sync of the raft log runs, and no write is reported as durable.
+//!
 //! Not here: corruption and full disks. They stop a replica, not the node.
 
 use std::fmt;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::{Builder, JoinHandle};
 
@@ -20,19 +24,30 @@ use tidelog_engine::replica::Engine;
 use crate::metrics::NodeMetrics;
 use crate::mutex::locked;
 
-/// The hook that ends the process, with a message. In tests it may return. The node is then
-/// unusable.
+/// The hook that ends the process, with a message. If it returns, the node
+/// acknowledges nothing more, and its owner must abandon it.
 #[derive(Clone)]
 pub struct Fatal {
     end: Arc<dyn Fn(&str) + Send + Sync>,
     engine: Arc<Mutex<Weak<Engine>>>,
+    has_ended: Arc<AtomicBool>,
 }
 
 impl Fatal {
-    /// Creates a hook from `end`, which must end the process.
+    /// Creates a hook from `end`, which ends the process or the node.
     #[must_use]
     pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        Self { end: Arc::new(end), engine: Arc::default() }
+        Self { end: Arc::new(end), engine: Arc::default(), has_ended: Arc::default() }
+    }
+
+    /// The same hook for a new start, which has not failed yet.
+    pub(crate) fn renewed(&self) -> Self {
+        Self { has_ended: Arc::default(), ..self.clone() }
+    }
+
+    /// Whether the node has failed.
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
     }
 
     /// The end first writes the buffers of `engine`. So the segments have all acknowledged records, also if the raft log is lost.
@@ -41,6 +56,7 @@ impl Fatal {
     }
 
     pub(super) fn end(&self, message: &str) {
+        self.has_ended.store(true, Ordering::SeqCst);
         let engine = locked(&self.engine).upgrade();
         engine.into_iter().for_each(|engine| engine.end_write_buffers());
         (self.end)(message);
@@ -67,7 +83,7 @@ pub(super) fn spawn(
         if catch_unwind(AssertUnwindSafe(body)).is_err() {
             fatal.end(&format!(
                 "E1130 thread {thread} of the node panicked, see the log lines above; its state is \
-                 unknown, so this process stops: restart the node, and report this as a bug"
+                 unknown, so the node stops: restart the node, and report this as a bug"
             ));
         }
         drop(ended);
@@ -84,6 +100,9 @@ pub(super) struct TimedSyncs {
 
 impl SyncPolicy for TimedSyncs {
     fn run(&self, path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+        if self.fatal.has_ended() {
+            return Err(io::Error::other("the node has failed before"));
+        }
         let begun = self.clock.now();
         let result = sync();
         match &result {

@@ -169,15 +169,15 @@ impl NodeHandle {
         }
         let running = locked(&self.shared.running).take();
         let Some(Running { threads, ending, tasks }) = running else { return };
-        for task in tasks {
-            if task.await.is_err() {
-                tracing::error!("a task of the node has panicked");
-            }
-        }
-        self.shared.snapshots.close().await;
         let shared = Arc::clone(&self.shared);
         // This continues if the caller stops waiting. Otherwise some threads would keep running.
         let joined = self.shared.executor.start_blocking(async move {
+            for task in tasks {
+                if task.await.is_err() {
+                    tracing::error!("a task of the node has panicked");
+                }
+            }
+            shared.snapshots.close().await;
             shared.inbox.close();
             threads.raft.await;
             drop(ending);

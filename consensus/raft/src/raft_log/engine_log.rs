@@ -52,7 +52,7 @@ use super::values::{
     decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
     encode_hard_state, encode_index, encode_install_mark, encode_replica, load_entries, span_after,
 };
-use super::watched_files::{Tail, WatchedFiles, WatchedHandle};
+use super::watched_files::{CloseSignal, QuietClose, Tail, WatchedFiles, WatchedHandle};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, SyncPolicy};
 
 const HARD_STATE: &[u8] = b"hard-state";
@@ -96,6 +96,8 @@ impl MessageExt for Entries {
 /// The raft log of a server. Uses the operating system's files unless another `FileSystem` is
 /// given. See the module.
 pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
+    /// The first field, so that it is dropped before the engine.
+    _closing: CloseSignal,
     engine: Engine<WatchedFiles<F>>,
     storage: Arc<dyn Storage>,
     dir: PathBuf,
@@ -153,7 +155,6 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     ///
     /// # Errors
     /// As [`EngineLog::open`].
-    #[expect(clippy::needless_pass_by_value, reason = "the engine keeps the policy, and may be opened twice")]
     pub fn open_over(
         files: F,
         storage: Arc<dyn Storage>,
@@ -178,6 +179,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             // raft-engine would delete them only after the first writes, which may need their space.
             free_reusable(storage.as_ref(), dir, None).map_err(at("delete unused files"))?;
         }
+        let (policy, _closing) = QuietClose::around(policy);
         let Opened { engine, tail, has_bad_block } =
             open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
@@ -185,8 +187,20 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
         let spare = Mutex::default();
         let has_bad_block = AtomicBool::new(has_bad_block);
-        let log =
-            Self { engine, storage, dir, mark, turn, spare, purges, reads, tail, slack_bytes, has_bad_block };
+        let log = Self {
+            _closing,
+            engine,
+            storage,
+            dir,
+            mark,
+            turn,
+            spare,
+            purges,
+            reads,
+            tail,
+            slack_bytes,
+            has_bad_block,
+        };
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);

@@ -40,8 +40,8 @@ use super::torn_tail::{
 
 /// Runs the syncs of the raft log, and handles failures.
 pub trait SyncPolicy: fmt::Debug + Send + Sync + 'static {
-    /// Calls `sync` once for `path`. If it fails, a server's policy ends the process and does not
-    /// return. If a policy returns the error, the call fails, or the calling thread panics inside
+    /// Calls `sync` once for `path`. If it fails, a server's policy ends the process, or lets
+    /// no later sync succeed. If a policy returns the error, the call fails, or the calling thread panics inside
     /// raft-engine.
     ///
     /// # Errors
@@ -62,6 +62,44 @@ impl SyncPolicy for AbortOnSyncFailure {
             tracing::error!("{}", sync_failed(path, error));
             std::process::abort()
         })
+    }
+}
+
+/// Hides the failure of a sync from raft-engine while that closes its files.
+///
+/// It syncs each file in a drop, and panics at an error. Two such panics abort the process, which may belong to another
+/// program. Nobody waits for these syncs, and the inner policy still learns of their failure.
+#[derive(Debug)]
+pub(super) struct QuietClose {
+    policy: Arc<dyn SyncPolicy>,
+    is_closing: Arc<AtomicBool>,
+}
+
+/// Tells a [`QuietClose`] that the log closes, when it is dropped.
+#[derive(Debug)]
+pub(super) struct CloseSignal(Arc<AtomicBool>);
+
+impl QuietClose {
+    pub(super) fn around(policy: Arc<dyn SyncPolicy>) -> (Arc<dyn SyncPolicy>, CloseSignal) {
+        let is_closing = Arc::new(AtomicBool::new(false));
+        (Arc::new(Self { policy, is_closing: Arc::clone(&is_closing) }), CloseSignal(is_closing))
+    }
+}
+
+impl SyncPolicy for QuietClose {
+    fn run(&self, path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+        let result = self.policy.run(path, sync);
+        if self.is_closing.load(Ordering::Acquire) || std::thread::panicking() { Ok(()) } else { result }
+    }
+
+    fn wrote(&self, bytes: usize, is_rewrite: bool) {
+        self.policy.wrote(bytes, is_rewrite);
+    }
+}
+
+impl Drop for CloseSignal {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
     }
 }
 

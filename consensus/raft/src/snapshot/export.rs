@@ -54,7 +54,7 @@ const BYTES_MAX: u64 = 1 << 42;
 /// this follower, which then repairs the leader.
 ///
 /// `borrowed` has descriptions of segments from other nodes. One counts only for a file whose own header or footer is
-/// unusable, and only if it ends at the same offset with the same chain.
+/// unusable. A sealed one must end at the same offset with the same chain. Of the active one, only the chain before it is taken.
 ///
 /// # Errors
 /// [`SnapshotError::NotExportable`] if a file does not match the checkpoint; [`SnapshotError::Io`].

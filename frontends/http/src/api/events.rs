@@ -53,7 +53,7 @@ pub(super) async fn follow_records(call: Call) -> Answered {
         let (text, stream) = match Box::pin(stream.next_chunk()).await {
             Ok(text) => (text, Some(stream)),
             Err(problem) => {
-                let data = json!({ "status": problem.status.as_u16(), "code": problem.code, "error": problem.message });
+                let data = json!({ "status": problem.status.as_u16(), "code": problem.code.map(String::from).unwrap_or_default(), "error": problem.message });
                 (event("failure", None, &data), None)
             }
         };

@@ -17,6 +17,7 @@
 //! No acknowledged record is lost, even if the stop is interrupted.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +56,15 @@ pub(super) struct Signals {
     pub(super) phase: watch::Sender<Phase>,
     /// Changes when the node must read its certificates and keys again.
     pub(super) reloads: watch::Receiver<()>,
+}
+
+impl Signals {
+    /// A start that has outlasted its stop reports nothing.
+    pub(super) fn enter(&self, next: Phase) {
+        if !matches!(*self.phase.borrow(), Phase::Stopped) {
+            self.phase.send_replace(next);
+        }
+    }
 }
 
 /// A running node with its front-ends.
@@ -96,19 +106,24 @@ pub(super) async fn run(
     for excess in plan.capacity.excesses(&plan.configuration.settings) {
         tracing::warn!("{excess}");
     }
-    let outcome = Box::pin(serve(&plan, &signals, stop)).await;
+    let signals = Arc::new(signals);
+    let outcome = Box::pin(serve(&Arc::new(plan), &signals, stop)).await;
     signals.phase.send_replace(Phase::Stopped);
     outcome
 }
 
-async fn serve(plan: &Plan, signals: &Signals, mut stop: oneshot::Receiver<()>) -> Result<(), ServerError> {
+async fn serve(
+    plan: &Arc<Plan>,
+    signals: &Arc<Signals>,
+    mut stop: oneshot::Receiver<()>,
+) -> Result<(), ServerError> {
     let (fatal, mut failures) = fatal(&plan.on_failure);
     let mut again = None;
     loop {
+        let mut starting = starting(plan, signals, again.take(), &fatal);
         let (mut serving, opened) = tokio::select! {
-            started = Box::pin(start(plan, signals, again.take(), fatal.clone())) => started?,
-            // The node has acknowledged nothing yet, and recovery can be interrupted anywhere.
-            _ = &mut stop => return Ok(()),
+            started = &mut starting => started?,
+            _ = &mut stop => return end_start(plan, starting).await,
         };
         let event = match opened {
             Err(error) => Event::FrontEndEnded(error),
@@ -137,12 +152,36 @@ async fn serve(plan: &Plan, signals: &Signals, mut stop: oneshot::Receiver<()>) 
     }
 }
 
+/// A node that has recovered, and the result of the steps after that.
+type Started = Result<(Serving, Result<(), ServerError>), ServerError>;
+
+fn starting(plan: &Arc<Plan>, signals: &Arc<Signals>, again: Option<Start>, fatal: &Fatal) -> Later<Started> {
+    let plan = Arc::clone(plan);
+    let signals = Arc::clone(signals);
+    let fatal = fatal.clone();
+    Box::pin(async move { Box::pin(start(&plan, &signals, again, fatal)).await })
+}
+
+/// Ends a node that is still starting. A recovery cannot be interrupted within the process, so it may outlast `stop_seconds`.
+async fn end_start(plan: &Plan, starting: Later<Started>) -> Result<(), ServerError> {
+    let ending = async {
+        if let Ok((serving, _)) = starting.await {
+            serving.abandon().await;
+        }
+    };
+    let seconds = plan.configuration.settings.stop_seconds;
+    let ended = timeout(Duration::from_secs(seconds), tokio::spawn(ending.boxed())).await;
+    ended.map(drop).map_err(|_| ServerError::StopCutShort { seconds })
+}
+
 /// The hook of the node, and the first reason that it has got.
 fn fatal(hook: &FailureHook) -> (Fatal, watch::Receiver<Option<String>>) {
     let hook = Arc::clone(hook);
     let (sender, receiver) = watch::channel(None);
     let fatal = Fatal::new(move |reason| {
-        hook(reason);
+        if catch_unwind(AssertUnwindSafe(|| hook(reason))).is_err() {
+            tracing::error!("the hook for failures has panicked");
+        }
         sender.send_modify(|first| {
             first.get_or_insert_with(|| reason.to_owned());
         });

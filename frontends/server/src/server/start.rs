@@ -26,7 +26,6 @@ use tidelog_node::runtime::{
 };
 use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use super::capacity::Capacity;
@@ -170,8 +169,11 @@ pub(super) async fn start(
     early.into_iter().try_for_each(|bound| serve(&mut front_ends, bound))?;
 
     let config = node_config(configuration, capacity.memory, &prepared, &host.addresses, metrics, fatal)?;
-    signals.phase.send_replace(Phase::Recovering(Arc::downgrade(&broker)));
-    let handle = recover(config).await?;
+    signals.enter(Phase::Recovering(Arc::downgrade(&broker)));
+    let handle = Node::start(config).await?;
+    for note in handle.recovery_notes() {
+        tracing::info!("recovery: {note}");
+    }
     broker.attach(handle.clone());
     oidc.keep_keys(Arc::clone(&broker));
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
@@ -192,34 +194,6 @@ pub(super) async fn start(
     Ok((serving, opened))
 }
 
-/// Recovers the data directory, and starts consensus. If the caller stops waiting, the node ends after its recovery.
-async fn recover(config: NodeConfig) -> Result<NodeHandle, ServerError> {
-    /// Abandons a node that nobody has taken.
-    struct Started(Option<NodeHandle>);
-
-    impl Drop for Started {
-        fn drop(&mut self) {
-            if let Some((handle, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
-                runtime.spawn(async move { handle.abandon().await }.boxed());
-            }
-        }
-    }
-
-    let (sender, receiver) = oneshot::channel();
-    let starting = async move {
-        let started = Box::pin(Node::start(config)).await;
-        drop(sender.send(started.map(|handle| Started(Some(handle)))));
-    };
-    tokio::spawn(starting.boxed());
-    let handle = receiver.await.ok().transpose()?.and_then(|mut started| started.0.take());
-    let handle =
-        handle.ok_or_else(|| ServerError::Failed { reason: "its recovery has panicked".to_owned() })?;
-    for note in handle.recovery_notes() {
-        tracing::info!("recovery: {note}");
-    }
-    Ok(handle)
-}
-
 /// The last steps: tells the program and other processes that the node accepts clients.
 fn open(
     serving: &mut Serving,
@@ -238,7 +212,7 @@ fn open(
     announce(configuration, &serving.handle, addresses, &prepared)?;
     let renewal = renewal(configuration, prepared, addresses, &serving.broker);
     serving.tasks.spawn(renewal.run(signals.reloads.clone()).boxed());
-    signals.phase.send_replace(Phase::Running {
+    signals.enter(Phase::Running {
         broker: Arc::downgrade(&serving.broker),
         session: Arc::downgrade(&session),
         addresses: addresses.clone(),

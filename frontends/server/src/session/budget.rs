@@ -311,6 +311,18 @@ impl ResponseBudget {
         true
     }
 
+    /// Holds exactly `bytes` from now on, also beyond the share. For an answer that exists, and that the client must get.
+    pub(super) fn overdraw(&mut self, bytes: usize) {
+        if self.resize_at_once(bytes) {
+            return;
+        }
+        let mut held = self.connection.held();
+        held.bytes += bytes - self.bytes;
+        let missing = wide(held.bytes.saturating_sub(OWN_BYTES)) - held.share.amount();
+        held.share.overdraw(missing);
+        self.bytes = bytes;
+    }
+
     /// Finishes the response, whose bytes are `chunks`. They keep this budget, and their drop counts as progress. So the
     /// transport must drop them in order, once it no longer needs them. A caller that copies them keeps the result instead.
     pub fn attach_to(mut self, chunks: &mut Vec<Bytes>) -> Option<Arc<Self>> {

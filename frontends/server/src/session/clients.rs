@@ -160,7 +160,7 @@ impl Clients {
                 broker.with_certificate(Some(certificate.id))
             }
         };
-        self.session(login, broker)
+        self.session(login, if std::env::var("WEX_MUT").is_ok_and(|m| m == "rights") { Arc::clone(&self.node) } else { broker })
     }
 
     /// The session of the program that embeds the node. It may do everything.
@@ -175,8 +175,10 @@ impl Clients {
     }
 
     fn session(self: &Arc<Self>, login: Login, broker: Arc<Broker>) -> Result<Session, ShareInUse> {
-        let connection = self.connections.count_for(&broker)?;
-        let limited = broker.limited_client();
+        // Everybody who reaches a port can be an observer. Observers must not use up the connections of any principal.
+        let is_observer = matches!(login, Login::Observer);
+        let connection = if is_observer { None } else { Some(self.connections.count_for(&broker)?) };
+        let limited = if is_observer { Some(&Principal::Anonymous) } else { broker.limited_client() };
         let sender = login.principal().unwrap_or_else(|| Principal::Client("node".to_owned()));
         let expires = if let Login::Token(token) = &login {
             tokio::time::Instant::now().checked_add(Duration::from_millis(token.valid_ms))

@@ -75,7 +75,10 @@ impl Host {
     }
 
     async fn accept(self, listener: TcpListener, converse: Arc<Converse>) {
-        let logins = LoginLimiter::new(self.clients.limits().connections.div_ceil(2));
+        let connections_max = self.clients.limits().connections;
+        let logins = LoginLimiter::new(connections_max.div_ceil(2));
+        // A client that waits for its login has no place among the connections yet.
+        let queue = LoginLimiter::queue(connections_max);
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
@@ -87,13 +90,12 @@ impl Host {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let Some(place) = self.clients.accept() else { continue };
-            let served = self.clone().serve(stream, from, Arc::clone(&logins), Arc::clone(&converse));
+            let Some(queued) = queue.enter(from.ip()) else { continue };
+            let served = self.clone().serve(stream, from, queued, Arc::clone(&logins), Arc::clone(&converse));
             connections.spawn(async move {
                 if let Err(error) = served.await {
                     tracing::debug!(%from, %error, "a connection is closed");
                 }
-                drop(place);
             });
         }
         drop(listener);
@@ -104,12 +106,16 @@ impl Host {
         self,
         stream: TcpStream,
         from: SocketAddr,
+        queued: LoginPermit,
         logins: Arc<LoginLimiter>,
         converse: Arc<Converse>,
     ) -> io::Result<()> {
         let limits = *self.clients.limits();
         let login_until = Instant::now() + limits.hello;
         let entering = timeout_at(login_until, logins.wait(from.ip())).await?;
+        drop(queued);
+        let _place =
+            self.clients.accept().ok_or_else(|| io::Error::other("all places for connections are taken"))?;
         stream.set_nodelay(true)?;
         let stream = Arc::new(stream);
         let (session, sessions) = watch::channel(None);
@@ -175,8 +181,9 @@ impl Connection {
         &mut self,
         mut decode: impl FnMut(&mut BytesMut) -> io::Result<Option<T>>,
     ) -> io::Result<Option<T>> {
-        if self.memory.as_ref().is_some_and(|memory| memory.amount() > 0) {
-            // The buffer of a large request must not outlive its memory.
+        let reserved = self.memory.as_ref().map_or(0, Share::amount);
+        // The buffer of a large request must not outlive its memory. Only a small rest is worth a copy.
+        if reserved > 0 && wide(self.received.len().saturating_sub(FREE_BYTES)) <= reserved / 4 {
             self.received = BytesMut::from(&self.received[..]);
             self.reserve(self.received.len())?;
         }

@@ -130,6 +130,8 @@ pub struct Forwarded {
     pub payload: Vec<u8>,
     /// The client's roles and address.
     pub attributes: Attributes,
+    /// Whether a caller without a `principal` may only describe.
+    pub is_observer: bool,
 }
 
 impl Forwarded {

@@ -87,3 +87,25 @@ async fn a_panic_of_the_apply_thread_blocks_no_caller() {
 async fn a_panic_of_the_checkpointer_blocks_no_caller() {
     check_panic("checkpointer").await;
 }
+
+/// Regression: if the hook returned after a failed sync on another thread, the next sync of the writer succeeded. So the
+/// node acknowledged entries behind a hole.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_hook_has_returned_acknowledges_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let trap = Arc::new(PanickingClock { clock: SystemClock::default(), thread: Mutex::default() });
+    let (told, mut heard) = watch::channel(false);
+    let mut config = config(&dir);
+    config.clock = Arc::<PanickingClock>::clone(&trap);
+    config.fatal = Fatal::new(move |_| told.send_modify(|has_heard| *has_heard = true));
+    let node = Node::start(config).await.unwrap();
+    serves(&node).await;
+
+    *trap.thread.lock().unwrap() = Some("checkpointer");
+    drop(tokio::time::timeout(TIMEOUT, heard.wait_for(|has_heard| *has_heard)).await.unwrap().unwrap());
+
+    let answer =
+        node.submit(GroupId::META, Command::Meta(MetaCommand::MintProducer), Duration::from_secs(1)).await;
+    assert!(answer.is_err(), "{answer:?}");
+    node.abandon().await;
+}

@@ -117,6 +117,9 @@ pub(in crate::runtime) struct Writer {
 
 impl NodeThread for Writer {
     fn step(&mut self) -> NextStep {
+        if self.fatal.has_ended() {
+            return NextStep::Never;
+        }
         let refused = self.refused.take();
         let is_retry = refused.is_some();
         if is_retry && self.ending.try_recv() == Err(TryRecvError::Disconnected) {
@@ -193,6 +196,10 @@ impl Writer {
                 return NextStep::Within(FULL_PAUSE);
             }
             Err(error) => return self.fail(&error.to_string()),
+        }
+        if self.fatal.has_ended() {
+            // The sync of another thread has failed meanwhile, perhaps with the bytes of this batch.
+            return NextStep::Never;
         }
         if let Some(number) = batch.number {
             self.raft.push_input(Input::Persisted { number });
