@@ -27,7 +27,7 @@ pub(super) fn of_requests(settings: &Settings, memory: MemoryLimit) -> Limits {
     let offsets_kept = Duration::from_secs(settings.kafka_offsets_hours.saturating_mul(3_600));
     Limits {
         memory,
-        batch_bytes: if std::env::var("WEX_MUT").is_ok_and(|m| m == "size") { 4 << 20 } else { narrow(settings.batch_bytes) },
+        batch_bytes: narrow(settings.batch_bytes),
         fetch_bytes: settings.fetch_bytes.map_or(memory.fetch_bytes(), narrow),
         fetch_wait: Duration::from_millis(settings.fetch_wait_ms),
         request: Duration::from_millis(settings.request_ms),
@@ -50,7 +50,7 @@ pub(super) fn of_connections(
         connections,
         requests: narrow(settings.in_flight),
         bytes: settings.in_flight_bytes.map_or(IN_FLIGHT_BYTES_DEFAULT, narrow),
-        all_answer_bytes: if std::env::var("WEX_MUT").is_ok_and(|m| m == "memory") { 1 << 32 } else { capacity.response_bytes },
+        all_answer_bytes: capacity.response_bytes,
         stall: ANSWER_STALL,
         hello: HELLO_MAX,
         answer_bytes_per_second_min: ANSWER_BYTES_PER_SECOND_MIN,

@@ -160,7 +160,7 @@ impl Clients {
                 broker.with_certificate(Some(certificate.id))
             }
         };
-        self.session(login, if std::env::var("WEX_MUT").is_ok_and(|m| m == "rights") { Arc::clone(&self.node) } else { broker })
+        self.session(login, broker)
     }
 
     /// The session of the program that embeds the node. It may do everything.

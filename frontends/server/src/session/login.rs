@@ -76,7 +76,6 @@ impl Login {
 
     /// Completes once the cluster no longer accepts this proof. It ignores the expiry of a token.
     pub(super) async fn revoked(&self, broker: &Broker) -> Revocation {
-        if std::env::var("WEX_MUT").is_ok_and(|m| m == "revoke") { std::future::pending::<()>().await; }
         let access = broker.access();
         match self {
             Self::Observer | Self::Anonymous => std::future::pending().await,

@@ -62,7 +62,6 @@ impl Session {
     pub async fn read(&self, search: &mut Search, wait: Duration) -> Result<SearchPage, SessionError> {
         drop(self.replace_prepared(None));
         let mut advanced = search.clone();
-        advanced.filter.uncommitted |= std::env::var("WEX_MUT").is_ok_and(|m| m == "aborted");
         advanced.follows |= !wait.is_zero();
         if advanced.backward && advanced.follows {
             let reason = "a search that reads backward cannot follow new records".to_owned();
