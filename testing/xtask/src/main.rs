@@ -81,6 +81,10 @@ const TASKS: &[(&str, &str)] = &[
     ("package [--programs DIR]", "make the tar file, the Debian package and the SBOM in TARGET/packages"),
     ("crates", "pack the embeddable crates, and compile each from its archive"),
     ("examples", "copy the examples of the server out of the workspace, and compile them there"),
+    (
+        "slow-readers [--programs DIR]",
+        "measure the memory of a node with 200 slow readers of each of four front-ends",
+    ),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
     ("after-kill [ARGS]", "measure how a killed node with 10 GiB restarts: --mib N, --rounds N, --json"),
 ];
@@ -138,6 +142,11 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
             let programs = programs_option(&mut options)?;
             reject_remaining(options)?;
             steps::package(workspace, programs)
+        }
+        "slow-readers" => {
+            let programs = programs_option(&mut options)?;
+            reject_remaining(options)?;
+            steps::slow_readers(workspace, programs)
         }
         "interleavings" => steps::interleavings(workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(workspace, &options.finish()),

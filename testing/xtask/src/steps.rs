@@ -299,6 +299,26 @@ fn check_copy(workspace: &Workspace, example: &str, copy: &Path) -> Result<()> {
     workspace.run(&check.variable("CARGO_TARGET_DIR", target))
 }
 
+/// Runs the test of the memory limit in its full size, with its figures. Its node is the Redis example in the folder
+/// `programs`, or else a release build: the code of a debug build alone takes a quarter of the limit.
+pub(crate) fn slow_readers(workspace: &Workspace, programs: Option<PathBuf>) -> Result<()> {
+    const TEST: &str = "conformance::slow_readers_of_all_front_ends_fit_into_the_memory_limit";
+    if programs.is_none() {
+        let example = ["--package=tidelog-redis-streams", "--features=jemalloc"];
+        workspace.run(&cargo(["build", "--locked", "--release"]).arguments(example))?;
+    }
+    let node = programs.unwrap_or_else(|| workspace.target.join("release")).join("redis-streams");
+    let test = tested(["test", "--test=server"])
+        .arguments(["--", "--exact", "--nocapture", TEST])
+        .variable("TIDELOG_TEST_SIZE", TestSize::Full.name())
+        .variable("TIDELOG_TEST_NODE", node);
+    // A test program also succeeds if it has no test of that name.
+    if workspace.read(&test)?.contains(" 1 passed") {
+        return Ok(());
+    }
+    Err(Failure::Usage { problem: format!("there is no test `{TEST}`") })
+}
+
 /// Builds all programs, and returns the one with the given name.
 fn built(workspace: &Workspace, name: &str) -> Result<Program> {
     build(workspace)?;

@@ -17,6 +17,7 @@ pub(crate) use tidelog_testkit::{TIMEOUT, eventually_async};
 use tidelog_tls::{Credentials, PemFile, Protocol};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs};
+use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 
 /// A client for plain HTTP.
@@ -292,7 +293,8 @@ pub(crate) fn batch_of(values: &[String]) -> Bytes {
 }
 
 fn stamped_batch_of(values: &[String], stamp: Option<ProducerStamp>) -> Bytes {
-    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    let limits = BuilderLimits { batch_bytes_max: BATCH_BYTES_CAP, ..BuilderLimits::default() };
+    let mut builder = BatchBuilder::new(Codec::None, limits);
     for value in values {
         let pushed = builder.push(TimestampMs(1), None, Some(value.as_bytes()), &[]).unwrap();
         assert_eq!(pushed, Pushed::Taken);

@@ -204,7 +204,7 @@ async fn slow_readers_of_all_front_ends_fit_into_the_memory_limit() {
     scene.append(&value).await;
     let slow = scene.user("slow", &[Read]).await;
     let other = scene.user("other", &[Read]).await;
-    println!("peak before the readers: {} MiB", peak_bytes() >> 20);
+    eprintln!("peak before the readers: {} MiB", peak_bytes() >> 20);
 
     let mut groups = Vec::new();
     for front_end in FrontEnd::ALL {
@@ -230,7 +230,7 @@ async fn slow_readers_of_all_front_ends_fit_into_the_memory_limit() {
         .await;
         let with_record = Pin::new(&mut peeks).take_output().unwrap().iter().filter(|has| **has).count();
         let longest = waits.iter().max().unwrap();
-        println!(
+        eprintln!(
             "{front_end:?}: {with_record} of {count} slow readers got the beginning of the record, the rest a refusal or no \
              record; another user got it {} times, each within {longest:.1?}",
             waits.len()
@@ -240,7 +240,7 @@ async fn slow_readers_of_all_front_ends_fit_into_the_memory_limit() {
     join_all(groups.iter_mut().map(run)).await;
 
     let peak = peak_bytes();
-    println!("peak with the readers: {} MiB, for a limit of {} MiB", peak >> 20, MEMORY_BYTES >> 20);
+    eprintln!("peak with the readers: {} MiB, for a limit of {} MiB", peak >> 20, MEMORY_BYTES >> 20);
     assert!(peak < MEMORY_BYTES / 4 * 5);
     scene.stop().await;
 }

@@ -87,7 +87,9 @@ impl Scene {
     pub(super) async fn start_process() -> (Self, u32) {
         let ports = Ports::reserve();
         let folder = tempfile::tempdir().unwrap();
-        let mut command = Command::new(program("redis-streams"));
+        // `cargo xtask slow-readers` names a release build.
+        let named = std::env::var_os("TIDELOG_TEST_NODE").map(PathBuf::from);
+        let mut command = Command::new(named.unwrap_or_else(|| program("redis-streams")));
         command.arg(folder.path().join("data")).arg(address(&ports, FrontEnd::Redis).to_string());
         command.args(settings(&ports).map(|(key, value)| format!("{key}={value}"))).stdout(Stdio::null());
         let process = Process::spawn(&mut command).unwrap();
