@@ -22,7 +22,7 @@ fn builder(data_dir: &Path) -> Builder {
     Server::builder(data_dir.join("data"))
         .set("raft.prefill", 0)
         .set("disk_reserve", "1MiB")
-        .set("data_groups", 1)
+        .set("raft.data_groups", 1)
 }
 
 /// Starts a node, and appends one record.
@@ -120,7 +120,7 @@ async fn a_directory_in_use_is_refused_and_its_node_goes_on() {
 
     let refused = builder(dir.path()).start().await.unwrap_err();
 
-    assert!(refused.to_string().contains(&std::process::id().to_string()), "{refused}");
+    assert!(refused.to_string().starts_with("E0207"), "{refused}");
     server.create_channel("payments", 1).await.unwrap();
     server.stop().await.unwrap();
     check_record(dir.path()).await;
