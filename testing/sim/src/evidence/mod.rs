@@ -269,7 +269,24 @@ impl World {
             self.oracles.log_matching.wrote(node, write.group, before, &write.entries);
             self.oracles.raft_logs.wrote(node, replica, write);
         }
-        self.record_synced(node)
+        self.record_synced(node)?;
+        // A vote may have waited for space in the votes file. Other threads may have written to the raft log since its sync.
+        if persists.iter().any(|persist| !persist.votes.is_empty()) {
+            for write in persists.iter().flat_map(|persist| &persist.writes) {
+                self.record_synced_group(node, write.group);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the entries and the vote of a group as durable if a power cut would keep them.
+    fn record_synced_group(&mut self, node: NodeId, group: GroupId) {
+        let held = self.oracles.raft_logs.of(node, group);
+        let is_in_doubt =
+            held.is_some_and(|held| held.durable_vote != held.vote || held.durable < held.last());
+        if is_in_doubt && self.nodes.get(&node).is_some_and(|state| state.has_synced(group)) {
+            self.oracles.raft_logs.synced_groups(node, |synced| synced == group);
+        }
     }
 
     /// The raft log of a node may be synced. Counts its entries as durable only if the disk has no
