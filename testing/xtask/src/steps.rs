@@ -105,7 +105,7 @@ pub(crate) fn features(workspace: &Workspace) -> Result<()> {
     let demo = packages(workspace, "normal,build", &DEMO)?;
     let tests = packages(workspace, "normal,build,dev", &["--workspace"])?;
     let for_tests = server.iter().filter(|line| has_test_feature(line));
-    let compiled_twice = demo.difference(&tests).filter(|line| !line.starts_with("tidelog-"));
+    let compiled_twice = demo.difference(&tests).filter(|line| !line.starts_with("tidelog"));
     let lacking = SERVER_FEATURES.iter().filter(|&&(package, feature)| {
         !server.iter().any(|line| line.starts_with(package) && has_feature(line, feature))
     });
@@ -308,13 +308,13 @@ pub(crate) fn slow_readers(workspace: &Workspace, programs: Option<PathBuf>) -> 
         workspace.run(&cargo(["build", "--locked", "--release"]).arguments(example))?;
     }
     let node = programs.unwrap_or_else(|| workspace.target.join("release")).join("redis-streams");
-    let test = tested(["test", "--test=server"])
-        .arguments(["--", "--exact", "--nocapture", TEST])
-        .variable("TIDELOG_TEST_SIZE", TestSize::Full.name())
-        .variable("TIDELOG_TEST_NODE", node);
-    // A test program also succeeds if it has no test of that name.
-    if workspace.read(&test)?.contains(" 1 passed") {
-        return Ok(());
+    // `cargo test --test` would select other targets than the build of all tests, and compile most crates again.
+    let messages = workspace.read(&whole_build().arguments(["--message-format=json-render-diagnostics"]))?;
+    for program in queue::test_programs(&messages)? {
+        if let Some(test) = program.tests()?.into_iter().find(|test| test.name.ends_with(TEST)) {
+            let full = test.program.variable("TIDELOG_TEST_SIZE", TestSize::Full.name());
+            return workspace.run(&full.variable("TIDELOG_TEST_NODE", node));
+        }
     }
     Err(Failure::Usage { problem: format!("there is no test `{TEST}`") })
 }
