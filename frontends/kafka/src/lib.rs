@@ -114,6 +114,10 @@ impl FrontEnd for Kafka {
     fn connections_max(capacity: &Capacity) -> usize {
         capacity.kafka_connections
     }
+
+    fn answer_bytes_max(capacity: &Capacity) -> usize {
+        capacity.response_bytes
+    }
 }
 
 /// How the node treats Kafka clients.

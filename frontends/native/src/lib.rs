@@ -100,6 +100,10 @@ impl FrontEnd for Native {
     fn connections_max(capacity: &Capacity) -> usize {
         capacity.native_connections
     }
+
+    fn answer_bytes_max(capacity: &Capacity) -> usize {
+        capacity.response_bytes
+    }
 }
 
 /// The state that all connections share.

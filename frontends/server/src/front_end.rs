@@ -51,6 +51,12 @@ pub trait FrontEnd: Send + Sync + 'static {
     fn connections_max(capacity: &Capacity) -> usize {
         capacity.other_connections
     }
+
+    /// Most bytes of the answers that clients have not read yet.
+    #[must_use]
+    fn answer_bytes_max(capacity: &Capacity) -> usize {
+        capacity.page_bytes
+    }
 }
 
 /// A front-end whose sockets are open.
@@ -58,6 +64,7 @@ pub(crate) struct Bound {
     pub(crate) name: &'static str,
     pub(crate) serves_during_recovery: bool,
     pub(crate) connections_max: fn(&Capacity) -> usize,
+    pub(crate) answer_bytes_max: fn(&Capacity) -> usize,
     pub(crate) serve: Box<dyn FnOnce(Host) -> io::Result<Later<()>> + Send>,
 }
 
@@ -73,6 +80,7 @@ pub(crate) fn binder<F: FrontEnd>(front_end: F) -> Binder {
             name: F::NAME,
             serves_during_recovery: F::SERVES_DURING_RECOVERY,
             connections_max: F::connections_max,
+            answer_bytes_max: F::answer_bytes_max,
             serve: Box::new(move |host| front_end.serve(sockets, host)),
         })
     })

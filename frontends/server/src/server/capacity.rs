@@ -48,8 +48,10 @@ pub struct Capacity {
     kafka_files: usize,
     /// Of the large requests of all listeners.
     pub(super) request_bytes: usize,
-    /// Of the responses of each protocol.
-    pub(super) response_bytes: usize,
+    /// Most bytes of the responses of a protocol with batches. The largest batch fits into one principal's share.
+    pub response_bytes: usize,
+    /// The same for a protocol with pages of records. It may be less, because a session sends a larger record alone.
+    pub page_bytes: usize,
     /// The number that the node would choose itself: for Kafka clients if it serves them, otherwise for native ones.
     fitting_connections: usize,
     /// Whether `limits.memory` is set.
@@ -90,6 +92,7 @@ impl Capacity {
             kafka_files,
             request_bytes: settings.in_flight_bytes.map_or(memory.request_bytes(), of_key),
             response_bytes: memory.response_bytes(front_ends),
+            page_bytes: narrow(memory.bytes()) / 4 / front_ends.max(1),
             fitting_connections: if has_kafka { kafka } else { native },
             is_configured: settings.memory.is_some(),
             machine,

@@ -8,7 +8,6 @@ use tidelog_node::runtime::{CheckpointPace, NodeTuning, ParallelApply, ScrubPace
 use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_wire::lengths::narrow;
 
-use super::capacity::Capacity;
 use crate::config::Settings;
 use crate::session::ConnectionLimits;
 use tidelog_broker::{GroupSettings, Limits, MemoryLimit};
@@ -40,17 +39,17 @@ pub(super) fn of_requests(settings: &Settings, memory: MemoryLimit) -> Limits {
     }
 }
 
-/// The limits of a front-end with so many `connections`.
+/// The limits of a front-end with so many `connections` and bytes of answers.
 pub(super) fn of_connections(
     settings: &Settings,
-    capacity: &Capacity,
     connections: usize,
+    all_answer_bytes: usize,
 ) -> ConnectionLimits {
     ConnectionLimits {
         connections,
         requests: narrow(settings.in_flight),
         bytes: settings.in_flight_bytes.map_or(IN_FLIGHT_BYTES_DEFAULT, narrow),
-        all_answer_bytes: capacity.response_bytes,
+        all_answer_bytes,
         stall: ANSWER_STALL,
         hello: HELLO_MAX,
         answer_bytes_per_second_min: ANSWER_BYTES_PER_SECOND_MIN,

@@ -145,11 +145,16 @@ pub(super) async fn start(
     }
     let mut front_ends = FrontEnds::default();
     let requests = RequestMemory::new(&broker, capacity.request_bytes);
-    let clients = |name, connections| {
-        Clients::new(&broker, name, limits::of_connections(settings, capacity, connections), requests.clone())
+    let clients = |name, connections, answer_bytes| {
+        Clients::new(
+            &broker,
+            name,
+            limits::of_connections(settings, connections, answer_bytes),
+            requests.clone(),
+        )
     };
     let host = Host {
-        clients: clients("embedded", 1),
+        clients: clients("embedded", 1, capacity.page_bytes),
         configuration: Arc::clone(configuration),
         capacity: *capacity,
         addresses,
@@ -159,8 +164,11 @@ pub(super) async fn start(
         sign_on: oidc.console.clone(),
         stop: front_ends.stop.clone(),
     };
-    let serve = |front_ends: &mut FrontEnds, Bound { name, connections_max, serve, .. }| {
-        let host = Host { clients: clients(name, connections_max(capacity)), ..host.clone() };
+    let serve = |front_ends: &mut FrontEnds, Bound { name, connections_max, answer_bytes_max, serve, .. }| {
+        let host = Host {
+            clients: clients(name, connections_max(capacity), answer_bytes_max(capacity)),
+            ..host.clone()
+        };
         let task = catching(name, || serve(host))?;
         front_ends.spawn(name, task.map_err(|source| ServerError::FrontEnd { front_end: name, source })?);
         Ok::<_, ServerError>(())
