@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::exit;
 use std::time::Duration;
 
-use tidelog_server::{NewRecord, NodeId, Search, Server, SessionError, create_certificates, typed};
+use tidelog_server::{NewRecord, NodeId, Phase, Search, Server, SessionError, create_certificates, typed};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 const USAGE: &str =
@@ -133,13 +134,23 @@ async fn run(arguments: &[String]) -> Result<(), Failure> {
         builder = builder.set(key, value);
     }
     let server = builder.start().await?;
-    let served = serve(&server).await;
+    eprintln!("node {node} runs, and answers once it has reached a majority; a new cluster needs all nodes");
+    let mut phase = server.watch_phase();
+    let served = tokio::select! {
+        served = serve(&server) => served,
+        // The node has failed, and `stop` returns the reason.
+        _ = phase.wait_for(|phase| matches!(phase, Phase::Stopped)) => Ok(()),
+    };
     server.stop().await?;
     served
 }
 
 #[tokio::main]
-async fn main() -> Result<(), String> {
+async fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    run(&arguments).await.map_err(|error| error.to_string())
+    if let Err(error) = run(&arguments).await {
+        eprintln!("{error}");
+        // A return would wait for the thread that reads standard input.
+        exit(1);
+    }
 }

@@ -122,7 +122,7 @@ async fn xrange(session: &Session, arguments: &[Vec<u8>]) -> Result<Frame, Refus
     let wanted = count.unwrap_or(COUNT_MAX).min(offsets);
     let mut page = read(session, text(stream)?, start_at(start), wanted, Duration::ZERO).await?;
     let has_reached_end = page.position.offsets().any(|(_, next)| next.get() >= end);
-    let is_cut_short = page.left > 0 || page.unavailable.is_some();
+    let is_cut_short = page.left > 0 || page.held > 0 || page.unavailable.is_some();
     if count.is_none() && is_cut_short && !has_reached_end {
         return Err(Refusal::of("the range does not fit into one reply: read it in parts, with COUNT"));
     }
@@ -178,6 +178,11 @@ async fn read(
     if let Some(gap) = page.gaps.first() {
         return Err(Refusal::of(gap));
     }
+    if count > 0 && wait.is_zero() && page.records.is_empty() && page.held > 0 {
+        return Err(Refusal::of(
+            "an open transaction holds the next entries back: retry, or use XREAD with BLOCK",
+        ));
+    }
     match &page.unavailable {
         Some(unavailable) if page.records.is_empty() => Err(Refusal::of(&unavailable.reason)),
         _ => Ok(page),
@@ -195,7 +200,7 @@ fn entries(page: SearchPage) -> Result<Frame, Refusal> {
 
 fn entry(FoundRecord { record, .. }: FoundRecord) -> Result<Frame, Refusal> {
     if !record.is_whole() {
-        return Err(Refusal::of(format!("the node returns only a part of the record {}", record.offset)));
+        return Err(Refusal::of(format!("the record {} is above 16 MiB: continue behind it", record.offset)));
     }
     let mut fields = Vec::new();
     for (name, content) in [("key", record.key), ("value", record.value)] {

@@ -1,9 +1,10 @@
-//! A node that serves Redis Streams beside the three protocols of `tidelogd`. Ctrl-C stops it.
+//! A node that serves Redis Streams beside the three protocols of `tidelogd`. Ctrl-C or SIGTERM stops it.
 
 use std::error::Error;
 
 use tidelog_redis_streams::RedisStreams;
 use tidelog_server::Server;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
@@ -27,11 +28,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         builder = builder.set(key, value);
     }
 
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut server = builder.start().await.map_err(|error| error.to_string())?;
     println!("Redis clients: {address}; the command line: --profile {data_dir}/client.toml");
     let ended = tokio::select! {
         ended = server.ended() => ended,
         _ = tokio::signal::ctrl_c() => server.stop().await,
+        _ = terminate.recv() => server.stop().await,
     };
     Ok(ended.map_err(|error| error.to_string())?)
 }

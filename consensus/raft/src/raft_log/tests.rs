@@ -390,3 +390,26 @@ fn a_purge_deletes_files_and_names_the_group_that_keeps_others() {
     assert!((1..400 << 10).contains(&log.disk_bytes()), "{} bytes are held", log.disk_bytes());
     assert_eq!(log.load(GroupId(2)).unwrap().span.unwrap().last, RaftIndex(100));
 }
+
+/// Regression: raft-engine syncs its files when it is dropped, and panics at an error. After a failed sync, that aborted a
+/// program which embeds a node.
+#[test]
+fn a_log_whose_syncs_fail_is_closed_without_a_panic() {
+    #[derive(Debug, Default)]
+    struct Failing(std::sync::atomic::AtomicBool);
+
+    impl SyncPolicy for Failing {
+        fn run(&self, _path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+            if self.0.load(Ordering::Relaxed) { Err(io::Error::other("the disk has failed")) } else { sync() }
+        }
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let policy = Arc::new(Failing::default());
+    let log = open_engine_with(dir.path(), Arc::<Failing>::clone(&policy));
+
+    policy.0.store(true, Ordering::Relaxed);
+    drop(log);
+
+    drop(open_engine(dir.path()));
+}

@@ -79,6 +79,8 @@ struct Queue {
     clock: u64,
     arrivals: u64,
     wanted_from: BTreeSet<Option<Principal>>,
+    /// The principal whose batch has left the queue last.
+    served_last: Option<Option<Principal>>,
 }
 
 #[derive(Debug)]
@@ -111,7 +113,11 @@ impl TotalBudget {
     fn grant(&self, queue: &mut Queue) {
         let mut wanted_from: BTreeSet<Option<Principal>> = BTreeSet::new();
         let mut lines: Vec<_> = queue.lines.iter_mut().collect();
-        lines.sort_unstable_by_key(|(_, line)| line.keys().next().copied());
+        // Each batch of a slow reader keeps its memory for seconds. So another principal waits for only one of them.
+        let served_last = queue.served_last.clone();
+        lines.sort_unstable_by_key(|(owner, line)| {
+            (served_last.as_ref() == Some(owner), line.keys().next().copied())
+        });
         for (owner, line) in lines {
             if wanted_from.contains(owner) {
                 continue;
@@ -130,6 +136,7 @@ impl TotalBudget {
                     break;
                 }
                 queue.clock = queue.clock.saturating_add(cost(*bytes).div_ceil(wide(line.len())));
+                queue.served_last = Some(owner.clone());
                 granted.push(*place);
             }
             for place in granted {

@@ -11,7 +11,7 @@
 //! | stops within a request, or does not read its answer | closes the connection |
 //! | sends no request for [`IDLE_MAX`] | closes the connection |
 //! | has a login that is revoked | closes the connection, also during a wait |
-//! | has closed its side | answers for the stall time, and then closes the connection |
+//! | has closed its side | closes the connection once it has had no request and no byte to send for [`GONE_AFTER`] |
 //!
 //! A connection has no TLS, so passwords cross the network in plain text. Use a loopback address, or a proxy with TLS.
 
@@ -24,7 +24,7 @@ use bytes::{Bytes, BytesMut};
 use tidelog_broker::{InUse, Later, Share};
 use tidelog_wire::lengths::wide;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -37,6 +37,8 @@ const FREE_BYTES: usize = 16 << 10;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// A client that has closed its side may still read, but it rarely waits so long for an answer.
+const GONE_AFTER: Duration = Duration::from_secs(2);
 /// Time between two looks whether a client with unread requests has gone.
 const GONE_LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -50,6 +52,8 @@ pub struct Connection {
     memory: Option<Share>,
     /// The task that ends the connection watches it.
     session: watch::Sender<Option<Arc<Session>>>,
+    /// Gets a permit with each request, and with each write.
+    progress: Arc<Notify>,
     /// Its place among the clients that have not logged in.
     entering: Option<LoginPermit>,
 }
@@ -119,7 +123,9 @@ impl Host {
         stream.set_nodelay(true)?;
         let stream = Arc::new(stream);
         let (session, sessions) = watch::channel(None);
+        let progress = Arc::new(Notify::new());
         let connection = Connection {
+            progress: Arc::clone(&progress),
             host: self,
             stream: Arc::clone(&stream),
             from,
@@ -132,7 +138,7 @@ impl Host {
             biased;
             error = session_ended(sessions, login_until) => Err(error),
             ended = converse(connection) => ended,
-            () = client_gone(&stream, limits.stall) => Ok(()),
+            () = client_gone(&stream, &progress) => Ok(()),
         }
     }
 }
@@ -163,12 +169,12 @@ async fn session_ended(
     }
 }
 
-/// Completes `grace` after the client has closed its side. A wait for records would otherwise keep its place for ever.
-async fn client_gone(stream: &TcpStream, grace: Duration) {
+/// Completes when the client has closed its side, and the connection stands still. A wait for records would otherwise keep its place for ever.
+async fn client_gone(stream: &TcpStream, progress: &Notify) {
     while stream.ready(tokio::io::Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
         sleep(GONE_LOOK_EVERY).await;
     }
-    sleep(grace).await;
+    while timeout(GONE_AFTER, progress.notified()).await.is_ok() {}
 }
 
 impl Connection {
@@ -191,6 +197,7 @@ impl Connection {
         let mut deadline = None;
         loop {
             if let Some(request) = decode(&mut self.received)? {
+                self.progress.notify_one();
                 return Ok(Some(request));
             }
             let until = match self.received.is_empty() {
@@ -282,6 +289,7 @@ impl Connection {
             let mut rest = &piece[..];
             while !rest.is_empty() {
                 timeout(stall, self.stream.writable()).await??;
+                self.progress.notify_one();
                 match self.stream.try_write(rest) {
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                     written => rest = rest.get(written?..).unwrap_or_default(),

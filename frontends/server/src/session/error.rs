@@ -45,8 +45,8 @@ pub enum SessionError {
     Revoked(Revocation),
     /// The answers that the clients of the principal have not read yet have its share of the memory.
     #[error(
-        "E2751 the answer needs {bytes} bytes of memory, but unread answers have this user's share on this node; nothing \
-         was done: retry in a second, read answers faster, or raise `limits.memory`"
+        "E2751 the answer needs {bytes} bytes of memory, but the answers that clients have not read yet leave too little on \
+         this node; nothing was done: retry in a second, or raise `limits.memory`"
     )]
     NoMemory {
         /// The memory for this answer.

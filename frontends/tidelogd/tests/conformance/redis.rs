@@ -151,3 +151,19 @@ async fn hostile_bytes_end_only_their_connection() {
     assert_eq!(client.say("PING").await, "PONG");
     scene.stop().await;
 }
+
+/// Regression: behind an open transaction, `XRANGE` said that the stream had no entries, although it had acknowledged one.
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_behind_an_open_transaction_are_not_reported_as_absent() {
+    let scene = Scene::start().await;
+    let mut client = logged_in(&scene).await;
+    let mut producer = super::Producer::start(scene.kafka_for_admins(), "shop", super::NEW).await;
+    producer.write(0, 0, 7).await;
+    scene.append("after").await;
+
+    for command in ["XRANGE orders - +", "XREAD STREAMS orders 0"] {
+        let reply = client.say(command).await;
+        assert!(reply.starts_with("ERR an open transaction"), "{command}: {reply}");
+    }
+    scene.stop().await;
+}

@@ -183,3 +183,38 @@ async fn the_steps_of_a_response_have_its_bytes_and_the_last_one_keeps_its_budge
         assert_eq!((total.bytes.used(), held.delivered, held.sending.len()), (0, wide(whole.len()), 0));
     }
 }
+
+/// Regression: ten event streams of one user read nothing. Each took the whole budget for 3 s in turn, so the read of another
+/// user failed after 10 s.
+#[tokio::test]
+async fn a_principal_waits_for_only_one_large_batch_of_another_one() {
+    let total = budget_of(256);
+    let large = 30 * MIB;
+    let first = batch(&total, "eve", large).unwrap();
+    let wait = |user| {
+        let mut response = response(&total, user);
+        Box::pin(async move {
+            response.grow(large).await;
+            response
+        })
+    };
+    let mut waiting = ["eve", "eve", "eve", "bob"].map(wait);
+    assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
+    let [of_eve, .., of_bob] = &mut waiting;
+
+    drop(first);
+    drop(of_eve.now_or_never().expect("the oldest batch goes first"));
+
+    assert!(of_bob.now_or_never().is_some());
+}
+
+/// Regression: an answer with jobs was larger than its reservation, and no budget counted the rest.
+#[test]
+fn an_answer_beyond_the_share_counts_until_it_is_sent() {
+    let total = budget_of(256);
+    let mut answer = response(&total, "eve");
+    answer.overdraw(100 * MIB);
+    assert!(batch(&total, "eve", MIB).is_none());
+    drop(answer);
+    assert!(batch(&total, "eve", MIB).is_some());
+}
