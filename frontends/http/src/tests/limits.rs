@@ -42,20 +42,15 @@ async fn a_read_that_waits_ends_with_its_password() {
 #[tokio::test]
 async fn the_wrong_password_of_one_user_locks_out_no_other_one_at_the_same_address() {
     let node = TestNode::start().await;
-    let (served, _, billing) = with_two_users(&node).await;
-    create(&served, "orders", 1).await;
-    let old = served.client().basic("shop", "old");
+    let (served, _, _) = with_two_users(&node).await;
+    let clients = clients(&served.broker);
+    let proxy = served.address.ip();
+    // A failed attempt keeps its place as one that is under way does.
+    let attempts = join_all((0..20).map(|_| clients.begin_login("shop", proxy))).await;
+    assert_eq!(attempts.iter().flatten().count(), 4, "the others get E2252");
 
-    let flood = join_all((0..100).map(|_| old.get(RECORDS)));
-    let others = async {
-        for _ in 0..20 {
-            billing.read(RECORDS).await;
-        }
-    };
-    let (answers, ()) = tokio::join!(flood, others);
-
-    let refusals: BTreeSet<String> = answers.iter().map(Answer::refusal).collect();
-    assert_eq!(Vec::from_iter(refusals), ["401 E2251", "429 E2252"]);
+    clients.log_in("billing", "secret", proxy).await.unwrap();
+    clients.log_in("shop", "secret", [192, 0, 2, 1].into()).await.unwrap();
 }
 
 /// Regression: at its limit of connections, the node closed the oldest one of the address, also in the middle of an upload.
@@ -82,6 +77,12 @@ async fn a_burst_of_one_user_gets_a_status_and_cuts_no_upload_of_another_one() {
 
     let statuses: BTreeSet<_> = burst.iter().map(|(status, _)| status.as_str()).collect();
     assert_eq!(Vec::from_iter(statuses), ["100", "429"]);
+    let mut silent = Vec::new();
+    for _ in 0..CONNECTIONS_MAX {
+        silent.push(TcpStream::connect(served.address).await.unwrap());
+    }
+    // The node has accepted all of them before it answers this one.
+    served.client().read("/healthz").await;
     upload.write_all(b"x").await.unwrap();
     assert_eq!(read(upload).await.status, 201);
 }

@@ -209,8 +209,8 @@ async fn a_principal_waits_for_only_one_large_batch_of_another_one() {
 }
 
 /// Regression: an answer with jobs was larger than its reservation, and no budget counted the rest.
-#[test]
-fn an_answer_beyond_the_share_counts_until_it_is_sent() {
+#[tokio::test]
+async fn an_answer_beyond_the_share_counts_until_it_is_sent() {
     let total = budget_of(256);
     let mut answer = response(&total, "eve");
     answer.overdraw(100 * MIB);
