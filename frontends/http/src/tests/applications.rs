@@ -75,8 +75,8 @@ struct Events(Lines<BufReader<Box<dyn Socket>>>);
 
 impl Events {
     async fn open(client: &Client, path: &str) -> Self {
-        let mut events = Self(BufReader::new(client.begin("GET", path).await).lines());
-        assert_eq!(events.line("HTTP/1.1 ").await.unwrap(), "200 OK");
+        let mut events = Self(BufReader::new(client.begin_events(path).await).lines());
+        assert_eq!(events.line("HTTP/1.0 ").await.unwrap(), "200 OK");
         events
     }
 

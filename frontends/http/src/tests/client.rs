@@ -205,12 +205,21 @@ impl Client {
 
     /// Sends the head of a request, and returns its connection.
     pub(super) async fn begin(&self, method: &str, path: &str) -> Box<dyn Socket> {
+        self.begin_in("HTTP/1.1", method, path).await
+    }
+
+    /// Requests an event stream. HTTP/1.0 has no chunks, whose framing could interrupt an event anywhere.
+    pub(super) async fn begin_events(&self, path: &str) -> Box<dyn Socket> {
+        self.begin_in("HTTP/1.0", "GET", path).await
+    }
+
+    async fn begin_in(&self, version: &str, method: &str, path: &str) -> Box<dyn Socket> {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let mut socket: Box<dyn Socket> = match &self.tls {
             Some(tls) => Box::new(tls.connect(ServerName::try_from(HOST).unwrap(), stream).await.unwrap()),
             None => Box::new(stream),
         };
-        let head = format!("{method} {path} HTTP/1.1\r\n{}Connection: close\r\n\r\n", self.headers);
+        let head = format!("{method} {path} {version}\r\n{}Connection: close\r\n\r\n", self.headers);
         socket.write_all(head.as_bytes()).await.unwrap();
         socket
     }

@@ -228,7 +228,7 @@ async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
     let (client, records) = (served.client(), "/console/records?name=orders");
     let asked = client.get(records).await;
     assert_eq!((asked.status, asked.body.contains("private")), (401, false));
-    let mut tail = client.begin("GET", "/console/live/records?name=orders&follow=on").await;
+    let mut tail = client.begin_events("/console/live/records?name=orders&follow=on").await;
     assert!(!events_until(&mut tail, "E2250").await.contains("private"));
 
     let wrong = post(&client, &filled(&asked, &[("user", "ops"), ("password", "hunter2")])).await;
@@ -281,10 +281,10 @@ async fn a_stream_sends_only_changes_and_shares_nothing_between_users() {
     let served = Served::local(&node);
     served.set_user("eve", "secret", &[("describe", "channel:public")]).await;
     create(&served, "orders", 1).await;
-    let mut all = served.client().begin("GET", "/console/live/channels").await;
+    let mut all = served.client().begin_events("/console/live/channels").await;
     events_until(&mut all, "name=orders").await;
     let mut limited =
-        served.client().logged_in("eve", "secret").await.begin("GET", "/console/live/channels").await;
+        served.client().logged_in("eve", "secret").await.begin_events("/console/live/channels").await;
     create(&served, "public", 1).await;
     assert!(!events_until(&mut limited, "name=public").await.contains("orders"));
     events_until(&mut all, "name=public").await;
@@ -303,7 +303,7 @@ async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
     served.broker.records().produce(log, batch_of(&["missed\n\ndata: forged"])).await.unwrap();
     let address =
         format!("/console/live/records?name=orders&follow=on&at={}", between(&page, "data-cursor=\"", "\""));
-    let mut tail = client.begin("GET", &address).await;
+    let mut tail = client.begin_events(&address).await;
     let events = events_until(&mut tail, "missed").await;
     assert!(!events.contains("early") && !events.contains("\ndata: forged"), "{events}");
     served.broker.records().produce(log, batch_of(&["flood"; 1000])).await.unwrap();
