@@ -198,7 +198,10 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     recover(0, "another node has more", |answer| failed_with(answer, "E3266"));
     // The damaged write of a raft log may also hold entries of other groups. So either node can have more of those.
     let mut pending = vec![1];
+    let mut tried = Vec::new();
     while let Some(node) = pending.pop() {
+        assert!(tried.len() < 3, "the command sends the operator in a circle: {tried:?}");
+        tried.push(node);
         let answer = recover(node, "it continues here or on the other node", |answer| {
             answer["accepted"] == true || failed_with(answer, "E3266")
         });

@@ -5,7 +5,8 @@
 //!
 //! | the client | the node |
 //! |---|---|
-//! | connects while all places are taken, or those for logins of its address | closes the connection |
+//! | connects while all places are taken | closes the connection |
+//! | connects while the places for logins of its address are taken | lets it wait for a place, or closes the connection |
 //! | does not log in in time, or sends more than [`FREE_BYTES`] in one request before that | closes the connection |
 //! | sends a request beyond its share of the memory | fails [`Connection::receive`] |
 //! | stops within a request, or does not read its answer | closes the connection |
