@@ -20,6 +20,7 @@ use tidelog_wire::ids::{
     ChannelUuid, GroupId, LogId, NodeId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
 };
 
+use super::losses::BatchPart;
 use super::nodes::{Cluster, TIMEOUT};
 
 const NOW: TimestampMs = TimestampMs(1);
@@ -30,12 +31,13 @@ fn text(number: usize) -> String {
     format!("record {number}.")
 }
 
-/// Appends records, and waits until `nodes` have applied them.
+/// Appends records, each after `nodes` have applied the one before. So no node writes two of them with one checksum, and
+/// the damage of one record leaves the others intact.
 async fn fill(cluster: &Cluster, log: LogId, nodes: &[usize]) {
     for number in 0..RECORDS {
         cluster.append(log, &text(number)).await;
+        cluster.records(log, nodes).await;
     }
-    cluster.records(log, nodes).await;
 }
 
 /// Waits until the group of `log` has the newest apply version on all nodes. That causes a checkpoint, which must not
@@ -114,10 +116,11 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
     fill(&cluster, log, &ALL).await;
     let before = cluster.voters_are(&ALL).await;
     until_settled(&cluster).await;
-    // The damage reaches into the next batch. After the last record, that may be the note of the stop, which no checkpoint need cover.
-    for (node, record, bytes) in [(2, RECORDS - 2, 100), (1, 5, 512), (0, 0, 512)] {
+    let damage =
+        [(2, RECORDS - 1, BatchPart::Items), (1, 5, BatchPart::EntryAndItems), (0, 0, BatchPart::All)];
+    for (node, record, part) in damage {
         cluster.stop(node).await;
-        cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);
+        cluster.damage_batch(node, &text(record), part);
     }
     // `tidelog cluster recover` sees what a start would see.
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);

@@ -8,6 +8,17 @@ use tidelog_state::cluster::events::Loss;
 
 use super::nodes::Cluster;
 
+/// The length of the header of a file of raft-engine: a text, the version and the alignment.
+const FILE_HEADER_BYTES: usize = 53 + 8 + 8;
+
+/// A batch of raft-engine has a header, entries, and items that say which entries it has.
+#[derive(Clone, Copy)]
+pub(crate) enum BatchPart {
+    Items,
+    EntryAndItems,
+    All,
+}
+
 impl Cluster {
     /// Waits until a node has reported its unsafe recovery and removed the file. That must be the only loss.
     pub(crate) async fn reported_loss(&self, number: usize) -> Loss {
@@ -69,6 +80,32 @@ impl Cluster {
         let (position, path) = self.find_in_raft_log(number, text).expect("the entry is in the raft log");
         let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
         file.write_at(Position(position.try_into().unwrap()), &[bytes]).unwrap();
+    }
+
+    /// Overwrites a part of the batch in which raft-engine has written the entry with `text`.
+    ///
+    /// Regression: tests overwrote a fixed number of bytes behind the text. A follower that lags writes several entries
+    /// in one batch, so on a busy machine those bytes were only entries.
+    pub(crate) fn damage_batch(&self, number: usize, text: &str, part: BatchPart) {
+        let (position, path) = self.find_in_raft_log(number, text).expect("the entry is in the raft log");
+        let bytes = tidelog_engine::storage::read_whole(&OsStorage, &path, 64 << 20).unwrap();
+        let number_at = |at: usize| usize::from_be_bytes(bytes[at..at + 8].try_into().unwrap());
+        // A batch begins with its length, shifted by one byte, and with the position of its items.
+        let end_of = |start: usize| start + (number_at(start) >> 8);
+        let mut start = FILE_HEADER_BYTES;
+        while end_of(start) <= position {
+            assert!(end_of(start) > start, "no batch begins at {start}");
+            start = end_of(start);
+        }
+
+        let first = match part {
+            BatchPart::Items => start + number_at(start + 8),
+            BatchPart::EntryAndItems => position,
+            BatchPart::All => start,
+        };
+        let garbage = vec![0x5a; end_of(start) - first];
+        let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
+        file.write_at(Position(first.try_into().unwrap()), &[&garbage]).unwrap();
     }
 
     /// Overwrites most of a node's oldest raft log file, like a failing disk. That includes its first batches, which
