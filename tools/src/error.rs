@@ -12,6 +12,7 @@ use tidelog_messages::error_table;
 use tidelog_messages::protocol::as_cause;
 use tidelog_node::unsafe_recovery::RecoverError;
 use tidelog_operations::OperationError;
+use tidelog_wire::codes::{Code, Coded};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tidelog_wire::keys::MasterKeyId;
 
@@ -22,7 +23,7 @@ pub type Result<T, E = CliError> = std::result::Result<T, E>;
 
 error_table! {
     /// Why a command has failed.
-    #[derive(Debug, thiserror::Error)]
+    #[derive(Debug, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the message of each variant describes it")]
     pub enum CliError {
         #[error(
@@ -546,6 +547,18 @@ impl From<OperationError> for CliError {
 }
 
 impl CliError {
+    /// The code of the node's own error, if a node has ended the request and this error has another code.
+    pub(crate) fn node_code(&self) -> Option<Code> {
+        let reply = if let Self::Client(error) = self {
+            error.reply()
+        } else if let Self::Operation(OperationError::Request(error)) = self {
+            error.reply.as_ref()
+        } else {
+            None
+        };
+        reply.code().filter(|code| Some(*code) != self.code())
+    }
+
     /// 1 for a failure, 2 for wrong usage, 3 if `segment verify` could not verify everything or the health
     /// is unknown, 4 to 6 for the levels of the health verdict.
     pub(crate) fn exit_code(&self) -> ExitCode {

@@ -13,7 +13,7 @@ use std::io::{self, Write as _};
 use serde::Serialize;
 use serde_json::Value;
 use tidelog_client::Outcome;
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, Coded};
 
 use crate::error::CliError;
 
@@ -32,6 +32,9 @@ pub(crate) struct Failure {
     /// The code that `error` begins with.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
+    /// The code with which a node has refused the request, if `code` only says that it did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_code: Option<Code>,
     /// Only for commands that change something: `committed`, `not_committed` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
@@ -39,8 +42,13 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// The failure of a request that changes something.
-    pub(crate) fn new(error: &dyn Display, outcome: Outcome) -> Self {
-        Self { error: error.to_string(), code: Code::of(error), outcome: Some(outcome.name()) }
+    pub(crate) fn new(error: &CliError, outcome: Outcome) -> Self {
+        Self { node_code: error.node_code(), ..Self::of_part(error, outcome) }
+    }
+
+    /// The failure of one part of such a request.
+    pub(crate) fn of_part(error: &(impl Coded + Display), outcome: Outcome) -> Self {
+        Self { error: error.to_string(), code: error.code(), node_code: None, outcome: Some(outcome.name()) }
     }
 }
 
@@ -105,8 +113,9 @@ impl Output {
 
     pub(crate) fn fail(&self, error: &CliError) {
         if self.json && !self.answered.get() {
-            let outcome = self.changes.then(|| error.outcome().name());
-            self.line(&to_json(&Failure { error: error.to_string(), code: Code::of(error), outcome }));
+            let mut failure = Failure::new(error, error.outcome());
+            failure.outcome = failure.outcome.filter(|_| self.changes);
+            self.line(&to_json(&failure));
         }
         drop(writeln!(io::stderr(), "error: {error}"));
     }

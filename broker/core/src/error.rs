@@ -16,6 +16,7 @@ use tidelog_state::keys::KeyRefusal;
 use tidelog_state::mirrors::MirrorRefusal;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::TransactionRefusal;
+use tidelog_wire::codes::{Coded, ErrorText};
 use tidelog_wire::ids::{
     CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
 };
@@ -28,7 +29,7 @@ const DISK_FULL_MS: u32 = 1_000;
 const KEYS_FULL_MS: u32 = 60_000;
 
 /// Why a request was not carried out.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum BrokerError {
     /// A group did not carry out a command. Only [`ProposeError::MayHaveCommitted`] leaves open
@@ -291,8 +292,8 @@ pub enum BrokerError {
     )]
     WrongTag { log: LogId, offset: Offset, key: KeyId },
     /// The archive lacks the records. All replicas share it, so no other one has them. `reason` has its own code.
-    #[error("{reason}")]
-    NotArchived { reason: String },
+    #[error(transparent)]
+    NotArchived { reason: ErrorText },
     #[error(
         "E2165 node {node} got the request {what}, but its answer did not arrive; the request may have taken effect: \
          look at the result before you repeat it"

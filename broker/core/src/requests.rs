@@ -58,7 +58,7 @@ impl Broker {
 
     /// As [`Broker::answer`], and returns the content of the answer.
     pub async fn ask_here<T>(&self, request: TypedRequest<T>) -> Result<T, BrokerError> {
-        request.call(|request, _| self.answer(request)).await
+        request.call_without_payload(|request| self.answer(request)).await
     }
 
     /// As [`Broker::call_node`], and returns the content of the answer.

@@ -143,9 +143,10 @@ fn of_log(
     // A stored time may come from a wrong clock.
     let complete_at = progress.complete_at.or(marks.complete_at);
     let (state, problem) = if let Some(Halt { code, message }) = &marks.halt {
-        let cause = MirrorProblem::of(message).message;
+        let code = Code::new(*code);
+        let cause = code.rest_of(message);
         let message = format!("{}: {cause}", place(&channel.name, log.partition));
-        (CopyState::Halted, Some(MirrorProblem { code: Some(Code::new(*code)), message }))
+        (CopyState::Halted, Some(MirrorProblem { code: Some(code), message }))
     } else if marks.unproven.is_some() {
         (
             CopyState::Unproven,

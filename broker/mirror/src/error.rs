@@ -6,12 +6,13 @@ use std::fmt::Display;
 
 use tidelog_messages::protocol::{ErrorCode, ErrorReply, MirrorProblem, Retry};
 use tidelog_state::mirrors::GAP_MAX;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{NodeId, Offset, Partition};
 
 use crate::source::SourceError;
 
 /// A `place` is a text from [`place`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(crate) enum MirrorError {
     #[error(
         "E2501 source `{name}` has the id of this cluster, expected another one; nothing was changed: correct `bootstrap.servers` in \
@@ -102,7 +103,7 @@ pub(crate) fn place(channel: &str, partition: Partition) -> String {
 }
 
 /// The reply to a request that has changed nothing, and would fail again.
-pub(crate) fn refused(error: impl Display) -> ErrorReply {
+pub(crate) fn refused(error: impl Coded + Display) -> ErrorReply {
     ErrorReply::new(ErrorCode::InvalidRequest, &error, Retry::Never)
 }
 

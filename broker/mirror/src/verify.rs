@@ -45,7 +45,7 @@ pub(crate) async fn log(job: Job<'_>, log: LogId, result: &mut LogResult) -> Res
     let compared = Box::pin(compare(job, log, result)).await;
     if let Err(error @ JobError::Differs { .. }) = &compared {
         // A promoted log ignores the note.
-        note(job, log, CopyNote::Halt(Halt::new(DIFFERS, &error.to_string()))).await?;
+        note(job, log, CopyNote::Halt(Halt::of(error))).await?;
     }
     compared
 }

@@ -1,10 +1,12 @@
 //! Why a login has failed. Logs and clients get these texts, so none has a token or a secret.
 
+use tidelog_wire::codes::Coded;
+
 /// Most characters of a foreign text in an error.
 const QUOTED_MAX: usize = 120;
 
 /// Why a login has failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the message of each variant describes it")]
 pub enum Error {
     #[error("E2701 the token is no signed JWT: {found}; let the provider issue its access tokens as JWTs")]

@@ -67,7 +67,7 @@ impl AdminClient {
 
     /// Lets `node` answer, and no other one. The request has no payload.
     pub(crate) async fn call_node<T>(&self, node: NodeId, request: TypedRequest<T>) -> Result<T> {
-        request.call(|request, _| self.cluster.send(node, request)).await
+        request.call_without_payload(|request| self.cluster.send(node, request)).await
     }
 
     /// Sends a request whose answer has no content.

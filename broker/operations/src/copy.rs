@@ -29,7 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use tidelog_engine::segment::frame::chain_after;
-use tidelog_messages::protocol::{CopyPurpose, Request, RequestError, typed};
+use tidelog_messages::protocol::{CopyPurpose, RequestError, typed};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM, StoredBatch};
 use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
@@ -202,11 +202,9 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
     type Copy<'a> = Pin<Box<dyn Future<Output = Result<(), RequestError>> + Send + 'a>>;
     let copy = |step: &Step| -> Copy<'_> {
         let after = step.has_gaps.then_some(step.chain);
-        let (log, base, chain) = (target.log, step.base, step.before);
         let purpose = if target.is_restore { CopyPurpose::Restore } else { CopyPurpose::Import };
-        let request = Request::Copy { log, base, chain, after, purpose };
-        let copied =
-            target.client.call_leader(&target.channel, log, typed::append(request, step.batch.clone()));
+        let request = typed::copy(target.log, (step.base, step.before, after), purpose, step.batch.clone());
+        let copied = target.client.call_leader(&target.channel, target.log, request);
         Box::pin(copied.map_ok(drop))
     };
     let mut copies: Vec<Copy<'_>> = steps.iter().map(copy).collect();

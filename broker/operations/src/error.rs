@@ -9,13 +9,14 @@ use tidelog_engine::offline::OfflineError;
 use tidelog_messages::error_table;
 use tidelog_messages::protocol::{Outcome, RequestError};
 use tidelog_state::archived::UnknownCheckpoint;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{LogId, Offset};
 
 pub(crate) type Result<T, E = OperationError> = std::result::Result<T, E>;
 
 error_table! {
     /// Why an operation has failed. The first four variants have no code, because each caller has its own for them.
-    #[derive(Debug, thiserror::Error)]
+    #[derive(Debug, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the message of each variant describes it")]
     pub enum OperationError {
         #[error("channel `{channel}` does not exist")]

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use tidelog_messages::protocol::KeyStatus;
-use tidelog_messages::protocol::{KeyAnswer, KeyRequest, as_cause, typed};
+use tidelog_messages::protocol::typed::KeyProgress;
+use tidelog_messages::protocol::{KeyRequest, Request, TypedRequest, as_cause, typed};
 use tidelog_wire::keys::MasterKeyId;
 
 use crate::Progress;
@@ -33,7 +34,8 @@ pub async fn enable(
     master: Option<MasterKeyId>,
     progress: &dyn Progress,
 ) -> Result<KeyStatus> {
-    change(client, KeyRequest::Enable { master }, progress).await
+    let master = client.call(typed::enable_encryption(master)).await?;
+    finish(client, master, progress).await
 }
 
 /// Moves all live channels `to` another master key, and gives each a fresh key. On return, they need no other master
@@ -42,7 +44,8 @@ pub async fn enable(
 /// # Errors
 /// As [`enable`].
 pub async fn rotate(client: &AdminClient, to: MasterKeyId, progress: &dyn Progress) -> Result<KeyStatus> {
-    change(client, KeyRequest::Rotate { to }, progress).await
+    client.call(typed::rotate_keys(to)).await?;
+    finish(client, to, progress).await
 }
 
 /// What needs which master key, and what is still plain.
@@ -72,15 +75,13 @@ pub async fn sees_archive(client: &AdminClient, status: &KeyStatus) -> Result<bo
 /// # Errors
 /// Something needs the key, or may need it.
 pub async fn retire(client: &AdminClient, master: MasterKeyId) -> Result<KeyStatus> {
-    repeat(client, KeyRequest::Retire { master }, STALLED_MAX, &()).await?;
+    repeat(client, typed::retire_key(master), STALLED_MAX, &()).await?;
     read(client, false).await.map_err(|error| unfinished(master, error))
 }
 
-async fn change(client: &AdminClient, request: KeyRequest, progress: &dyn Progress) -> Result<KeyStatus> {
-    let KeyAnswer::Done(master) = repeat(client, request, STALLED_MAX, &()).await? else {
-        return Err(OperationError::NoResult);
-    };
-    let finished = repeat(client, KeyRequest::Finish { master }, STALLED_MAX, progress).await;
+/// Waits until the committed change to `master` is complete.
+async fn finish(client: &AdminClient, master: MasterKeyId, progress: &dyn Progress) -> Result<KeyStatus> {
+    let finished = repeat(client, typed::finish_key_change(master), STALLED_MAX, progress).await;
     progress.finish();
     finished.map_err(|error| unfinished(master, error))?;
     read(client, false).await.map_err(|error| unfinished(master, error))
@@ -93,26 +94,26 @@ fn unfinished(master: MasterKeyId, error: OperationError) -> OperationError {
 }
 
 async fn read(client: &AdminClient, with_archive: bool) -> Result<KeyStatus> {
-    let answer = repeat(client, KeyRequest::Status { with_archive }, INVENTORY_MAX, &()).await?;
-    if let KeyAnswer::Status(status) = answer { Ok(*status) } else { Err(OperationError::NoResult) }
+    repeat(client, typed::key_status(with_archive), INVENTORY_MAX, &()).await
 }
 
 /// Repeats a request while a node works on it, for at most `stalled_max` without progress. `Finish` also outlasts the
 /// failure of that node.
-async fn repeat(
+async fn repeat<T: Clone>(
     client: &AdminClient,
-    request: KeyRequest,
+    request: TypedRequest<KeyProgress<T>>,
     stalled_max: Duration,
     progress: &dyn Progress,
-) -> Result<KeyAnswer> {
+) -> Result<T> {
+    let outlasts_failures = matches!(request.request(), Request::Keys(KeyRequest::Finish { .. }));
     let (mut asked, mut fewest, mut advanced) = (None, None::<u64>, client.now());
     loop {
         let answer = match asked.take() {
-            Some(node) => client.call_node(node, typed::keys(request)).await,
-            None => client.call(typed::keys(request)).await,
+            Some(node) => client.call_node(node, request.clone()).await,
+            None => client.call(request.clone()).await,
         };
         let why = match answer {
-            Ok(KeyAnswer::Working { node, left, waits_for }) => {
+            Ok(KeyProgress::Working { node, left, waits_for }) => {
                 if fewest.is_none_or(|fewest| left < fewest) {
                     match fewest.replace(left) {
                         Some(before) => progress.advance(before - left),
@@ -123,10 +124,8 @@ async fn repeat(
                 asked = Some(node);
                 waits_for
             }
-            Ok(answer) => return Ok(answer),
-            Err(error) if error.refusal().is_none() && matches!(request, KeyRequest::Finish { .. }) => {
-                error.message
-            }
+            Ok(KeyProgress::Done(result)) => return Ok(result),
+            Err(error) if error.refusal().is_none() && outlasts_failures => error.message,
             Err(error) => return Err(error.into()),
         };
         if client.now().saturating_sub(advanced) >= stalled_max {

@@ -223,7 +223,7 @@ mod tests {
                 Ok(Answer::Queues(QueueAnswer::Listed(Vec::new())))
             } else {
                 let message = "the coordinator does not answer".to_owned();
-                Err(RequestError { kind: RequestErrorKind::Unavailable, message, reply: None })
+                Err(RequestError { kind: RequestErrorKind::Unavailable, code: None, message, reply: None })
             };
             Box::pin(std::future::ready(answer))
         }

@@ -2,13 +2,15 @@
 
 use std::fmt::Display;
 
+use tidelog_wire::codes::Coded;
+
 use crate::framing::SchemaId;
 
 /// Most bytes of a reason, which can quote a schema.
 const REASON_BYTES_MAX: usize = 400;
 
 /// Why a key or a value that names a schema was not decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub enum SchemaError {
     /// The registry does not have the schema.
     #[error(

@@ -16,9 +16,10 @@ use std::path::{Path, PathBuf};
 
 use tidelog_engine::replica::{CHECKPOINT_FORMAT, CheckpointFault, Engine};
 use tidelog_engine::storage::Storage;
+use tidelog_wire::codes::Coded;
 
 /// The data directory needs a newer release. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[error(
     "E1134 {path}: has {what} {found}, this release supports {known}, so a downgrade is no longer possible; nothing \
      was changed: start the newer release again, without a lower `raft.apply_version_max`"

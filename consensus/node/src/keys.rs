@@ -27,6 +27,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::encryption::{Entropy, KeyError, MasterKeys, SystemEntropy};
 use tidelog_state::keys::KeyRefusal;
 use tidelog_state::outcome::Refusal;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{Generation, NodeId};
 use tidelog_wire::keys::MasterKeyId;
 
@@ -55,7 +56,7 @@ impl Default for Encryption {
 }
 
 /// Why the keyring has not done something.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum KeysError {
     #[error(

@@ -73,6 +73,7 @@ use intact::{Reach, unless_damaged};
 pub(crate) use rebuild::only_voter;
 pub(crate) use remains::Remains;
 use state::State;
+use tidelog_wire::codes::Coded;
 
 /// The reason in the notes of quarantined files.
 const WHY: &str = "`tidelog cluster recover --accept-loss` recovered the node from its checkpoints";
@@ -116,7 +117,7 @@ impl Loss {
 }
 
 /// The recovery has failed. Unless the variant says otherwise, nothing was changed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum RecoverError {
     /// The data directory cannot be opened.

@@ -18,6 +18,7 @@
 
 use std::fmt;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use crate::core::{HaltReason, Remedy};
@@ -67,7 +68,7 @@ impl fmt::Display for GroupInvariant {
 }
 
 /// An invariant of a group does not hold on this replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1271 group {group}, entry {at}: the invariant `{invariant}` does not hold ({left}, {right}); the replica is halted \
      and no entry is lost: report this as a bug; the node restarts the replica once, and after that the cluster replaces \

@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::{Entry, HardState};
 use tidelog_engine::storage::Storage;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 mod bad_blocks;
@@ -410,7 +411,7 @@ pub fn open_engine_log(
 }
 
 /// Errors of the raft log.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum RaftLogError {
     /// The disk failed.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use tidelog_engine::storage::salvage::Salvage;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_refusal, parent, write_again};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, ReplicaId, Term};
 
@@ -58,7 +59,7 @@ pub struct Vote {
 }
 
 /// Errors of the votes file.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum VotesError {
     /// The disk failed.
@@ -76,7 +77,7 @@ pub enum VotesError {
 }
 
 /// A pair of slots that does not verify. A crash cannot cause this.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1112 {path}: both slots at byte {position} are damaged, and a vote was lost; the node uses the raft \
      log's hard state instead: check the disk"

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Inclusion, Manifest, StoredLog};
 use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, RaftIndex};
 
 use crate::channels::Channel;
@@ -28,7 +29,7 @@ use crate::splits::{Split, split_checkpoint, splits_in};
 pub const ARCHIVE_CACHE: &str = "cache";
 
 /// A checkpoint has its digest, but this version cannot read it.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error, Coded)]
 #[error(
     "E1258 the archived checkpoint of group {group} cannot be read: {why}; nothing was changed: use the release \
      that wrote it"

@@ -27,6 +27,7 @@ use tidelog_messages::access::Principal;
 use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_tls::scram::ScramHash;
 use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
 use tidelog_wire::{encode_enum, encode_newtype};
@@ -399,7 +400,7 @@ pub fn items(max: u32) -> usize {
 }
 
 /// An entry cannot be decoded. Apply stops at it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum EntryError {
     /// A release with another entry format wrote the entry.

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{
     BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerEpoch, ProducerId,
@@ -136,7 +137,7 @@ impl Outcome {
 
 encode_enum! {
     /// The reason why a command changed nothing.
-    #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+    #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the messages explain the fields")]
     pub enum Refusal {
         /// This group never opened the log.
@@ -310,6 +311,7 @@ encode_enum! {
         47 = StartOffsetOutOfRange { asked: Offset, max: Offset },
         /// A user or a rule that cannot be stored.
         #[error("{problem}")]
+        #[code(none)]
         48 = InvalidAccess { problem: String },
         /// The cluster has the maximum number of users or rules.
         #[error("the cluster already has {max} {what}, the maximum: remove some that are not in use")]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{CopyFault, SealedFault};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{LogId, Offset};
 
 use crate::manifest::ManifestFault;
@@ -15,7 +16,7 @@ use crate::objects::ObjectError;
 /// Something could not be stored in the archive, or not be read from it.
 ///
 /// The archive never contains a manifest of an incomplete segment, whatever failed.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ArchiveError {

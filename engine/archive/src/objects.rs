@@ -12,6 +12,7 @@ use std::fmt;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use tidelog_wire::codes::Coded;
 
 /// The pending result of an operation.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
@@ -50,7 +51,7 @@ pub trait Objects: fmt::Debug + Send + Sync + 'static {
 
 /// An operation on an object store failed. `object` is the URL of the object, or of the folder to be
 /// listed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ObjectError {
     /// The store knows neither the credentials nor their permission.

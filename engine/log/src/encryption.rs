@@ -33,12 +33,13 @@ pub use secret::{Entropy, SystemEntropy};
 #[cfg(feature = "encryption")]
 pub use source::{KeySource, KeySourceError};
 use tidelog_wire::batch::{AnyBatch, StoredBatch};
+use tidelog_wire::codes::Coded;
 pub use tidelog_wire::keys::{KeyId, MasterKeyId, Salt, WrappedKey};
 #[cfg(feature = "encryption")]
 pub use zeroize::Zeroizing;
 
 /// Why something cannot be encrypted or decrypted. None of these is damage that recovery or a repair may remove.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum KeyError {
     /// No given master key opens a key.

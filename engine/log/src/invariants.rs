@@ -14,6 +14,7 @@
 
 use std::fmt;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::LogId;
 
 /// A condition that holds for every log at any time. Its text is a formula with two numbers.
@@ -63,7 +64,7 @@ impl fmt::Display for LogInvariant {
 }
 
 /// An invariant of a log does not hold. The log takes no more appends until it is opened again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E0150 log {log}: the invariant `{invariant}` does not hold ({left}, {right}); the log is fenced, and its files are \
      as before: report this as a bug and test the memory of the machine; a node recovers the log by itself, a program \

@@ -66,6 +66,7 @@ pub use record_log::retention::Retention;
 pub use record_log::{Log, NewRecord};
 pub use report::RecoveryReport;
 pub use tidelog_wire::batch::Codec;
+pub use tidelog_wire::codes::{Code, Coded};
 
 /// The examples of the README compile.
 #[cfg(doctest)]

@@ -1,13 +1,15 @@
-//! [`Code`]: the code of an error, such as E1108, as a value.
+//! The code of an error, such as E1108, as a value.
 //!
-//! An error names its code in one place: at the start of its message. `cargo xtask tidy` checks that each code belongs to
-//! one error. [`Code::of`] takes it from there when the error becomes a reply or a report, which then carries the code in a
-//! field. Programs compare that field, and never look into a message.
+//! A program that looks into a message breaks when the message changes, and a message may quote anything. So each error
+//! knows its [`Code`], and replies and reports carry it in a field. `cargo xtask tidy` checks that each code belongs to
+//! one error.
 
-use std::fmt::{self, Display, Write as _};
+use std::fmt::{self, Display};
+use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
+pub use tidelog_derive::Coded;
 
 /// The code of an error: `E` and four digits. It never changes, and `tidelog explain` prints its page.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
@@ -22,16 +24,10 @@ impl Code {
         Self(number)
     }
 
-    /// The code that `error` names, or `None` if it has no code. It formats only the start of the message.
+    /// Its digits.
     #[must_use]
-    pub fn of(error: &dyn Display) -> Option<Self> {
-        let mut start = Start::default();
-        // The writer ends the formatting with an error as soon as it is full.
-        write!(start, "{error} ").unwrap_or_default();
-        let [b'E', digits @ .., b' '] = start.bytes else { return None };
-        let add =
-            |number: u16, digit: u8| digit.is_ascii_digit().then(|| number * 10 + u16::from(digit - b'0'));
-        digits.into_iter().try_fold(0, add).map(Self)
+    pub const fn number(self) -> u16 {
+        self.0
     }
 
     /// The `message` of an error with this code, without the code. It is for pages that show the two apart.
@@ -59,20 +55,86 @@ impl From<Code> for String {
     }
 }
 
-/// The first bytes of a message: a code and the space behind it.
-#[derive(Default)]
-struct Start {
-    bytes: [u8; 6],
-    length: usize,
+/// An error that knows its code. Its message begins with that code.
+///
+/// `#[derive(Coded)]` reads the `#[error]` attribute of each variant while the crate compiles:
+///
+/// | attribute | code |
+/// |---|---|
+/// | `#[error("E0102 …")]` | this one |
+/// | `#[error(transparent)]`, `#[error("{cause}")]`, `#[error("{cause}; …")]`, `#[error("{cause} (…)")]` | that of the field |
+/// | `#[code(field)]` | that of this field, which may also be a [`Code`] or an `Option` of one |
+/// | `#[code(none)]`, or any other message | none: the message is only a part of other messages |
+pub trait Coded {
+    /// The code, or `None` if the error has none.
+    fn code(&self) -> Option<Code>;
 }
 
-impl fmt::Write for Start {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        for byte in text.bytes() {
-            *self.bytes.get_mut(self.length).ok_or(fmt::Error)? = byte;
-            self.length += 1;
-        }
-        Ok(())
+impl Coded for Code {
+    fn code(&self) -> Option<Code> {
+        Some(*self)
+    }
+}
+
+impl<T: Coded> Coded for Option<T> {
+    fn code(&self) -> Option<Code> {
+        self.as_ref()?.code()
+    }
+}
+
+impl<T: Coded + ?Sized> Coded for &T {
+    fn code(&self) -> Option<Code> {
+        T::code(self)
+    }
+}
+
+impl<T: Coded + ?Sized> Coded for Box<T> {
+    fn code(&self) -> Option<Code> {
+        T::code(self)
+    }
+}
+
+impl<T: Coded + ?Sized> Coded for Arc<T> {
+    fn code(&self) -> Option<Code> {
+        T::code(self)
+    }
+}
+
+/// The message and the code of an error of any type. It is for errors that are cloned, compared, kept or sent. JSON has
+/// only the message.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize, thiserror::Error, Coded)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(inline, with = "String"))]
+#[serde(into = "String")]
+#[error("{message}")]
+#[code(code)]
+pub struct ErrorText {
+    /// The code that `message` begins with.
+    pub code: Option<Code>,
+    /// Place, cause and next step, for people.
+    pub message: String,
+}
+
+impl ErrorText {
+    /// A message that has no code.
+    pub fn plain(message: impl Into<String>) -> Self {
+        Self { code: None, message: message.into() }
+    }
+
+    /// The message that has `code` and then `rest`.
+    #[must_use]
+    pub fn with_code(code: Code, rest: &str) -> Self {
+        Self { code: Some(code), message: format!("{code} {rest}") }
+    }
+
+    /// The text of `error`.
+    pub fn of(error: &(impl Coded + Display + ?Sized)) -> Self {
+        Self { code: error.code(), message: error.to_string() }
+    }
+}
+
+impl From<ErrorText> for String {
+    fn from(error: ErrorText) -> Self {
+        error.message
     }
 }
 
@@ -80,14 +142,30 @@ impl fmt::Write for Start {
 mod tests {
     use super::*;
 
+    #[derive(Debug, thiserror::Error, Coded)]
+    enum Sample {
+        #[error("E0102 {name} is damaged")]
+        Damaged { name: &'static str },
+        #[error(transparent)]
+        Wrapped(Box<Sample>),
+        #[error("{cause}; open the log again")]
+        Extended { cause: ErrorText },
+        #[error("{name} is missing")]
+        Missing { name: &'static str },
+    }
+
     #[test]
-    fn only_the_first_word_of_a_message_is_its_code() {
-        assert_eq!(Code::of(&"E0102 a file is damaged"), Some(Code::new(102)));
-        assert_eq!(Code::of(&format_args!("E{} why", Code::new(2520).0)), Some(Code::new(2520)));
-        assert_eq!(Code::of(&Code::new(102)), Some(Code::new(102)));
-        for message in ["", "E12", "E12345 long", "Error in a file", "see E0102", "E1ä2 x"] {
-            assert_eq!(Code::of(&message), None, "{message}");
-        }
+    fn an_error_keeps_its_code_inside_of_other_errors() {
+        let wrapped = Sample::Wrapped(Box::new(Sample::Damaged { name: "a file" }));
+        let extended = Sample::Extended { cause: ErrorText::of(&wrapped) };
+        assert_eq!(extended.code(), Some(Code::new(102)));
+        assert_eq!(extended.to_string(), "E0102 a file is damaged; open the log again");
+    }
+
+    /// Regression: the code was read from the finished message, which can begin with a name that a user has chosen.
+    #[test]
+    fn a_name_that_looks_like_a_code_is_no_code() {
+        assert_eq!(Sample::Missing { name: "E0102" }.code(), None);
     }
 
     #[test]

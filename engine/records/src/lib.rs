@@ -1,9 +1,12 @@
 //! What all other crates share: the record batch, ids and limits. [`fields`] encodes the formats
 //! that replicas store.
 //!
-//! This crate uses no files, sockets or clocks, and depends on no other crate of the project.
+//! This crate uses no files, sockets or clocks, and needs only one macro of the project.
 //!
 //! Not here: the messages of the protocols (`tidelog_messages`).
+
+// The macro `Coded` names this crate by its full name.
+extern crate self as tidelog_wire;
 
 pub mod address;
 pub mod batch;

@@ -9,7 +9,7 @@ use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorCode, ErrorReply, RequestError, Retry, TokenError, as_cause};
 use tidelog_operations::OperationError;
 use tidelog_server::SessionError;
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, Coded};
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) struct ErrorBody<'a> {
 }
 
 /// The errors of admin HTTP itself. All others come from the broker.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(crate) enum Refusal {
     #[error(
         "E2243 the request is for `{host}`, which is not a name of this node; use an IP address or localhost, or add the \
@@ -83,6 +83,10 @@ pub(crate) enum Refusal {
         as_cause(&.cause.message)
     )]
     PartlyAcknowledged { places: Vec<usize>, cause: Problem },
+    #[error(
+        "E2282 the cluster did not answer within {seconds} s; nothing was changed: read the verdict in the overview"
+    )]
+    Slow { seconds: u64 },
     #[error("E2261 the request is plain HTTP, but this address demands TLS; nothing was done: use https://")]
     TlsNeeded,
     #[error("E2262 cannot list the backups in {url}: {reason}; check the store and its credentials")]
@@ -102,9 +106,9 @@ pub(crate) enum Refusal {
 
 impl Problem {
     /// The problem with the code and the message of `error`. A login helps if the status asks for one.
-    pub(crate) fn new(status: StatusCode, error: &dyn std::fmt::Display) -> Self {
+    pub(crate) fn new(status: StatusCode, error: &(impl Coded + std::fmt::Display)) -> Self {
         let login_helps = status == StatusCode::UNAUTHORIZED;
-        Self { status, code: Code::of(error), message: error.to_string(), login_helps }
+        Self { status, code: error.code(), message: error.to_string(), login_helps }
     }
 
     /// The request breaks a rule. `reason` names the field, what was found and what is allowed.
@@ -143,6 +147,7 @@ impl From<Refusal> for Problem {
             }
             Refusal::UnknownReceipt { .. } => StatusCode::CONFLICT,
             Refusal::PartlyAcknowledged { cause, .. } => cause.status,
+            Refusal::Slow { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Refusal::TlsNeeded => StatusCode::BAD_REQUEST,
         };
         Self::new(status, &refusal)

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tidelog_broker::Tokens;
 use tidelog_messages::protocol::{StaleKeys, TokenError, TokenLogin};
 use tidelog_oidc::{Error, Login, Provider, Status};
+use tidelog_wire::codes::ErrorText;
 
 /// Where the provider sends a browser back to the console.
 pub const RETURN_PATH: &str = "/console/oidc";
@@ -47,8 +48,8 @@ pub fn token_login(Login { user, roles, valid_for }: Login) -> TokenLogin {
 #[must_use]
 pub fn token_error(error: &Error) -> TokenError {
     if error.is_undecided() {
-        TokenError::Undecided(error.to_string())
+        TokenError::Undecided(ErrorText::of(error))
     } else {
-        TokenError::Refused(error.to_string())
+        TokenError::Refused(ErrorText::of(error))
     }
 }

@@ -10,7 +10,7 @@ use tidelog_messages::protocol::{
     AccessRequest, Answer, AnswerFrame, CHANNELS_PER_REQUEST_MAX, ChannelOptions, ClusterInfo, Commit,
     ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CopyPurpose, CreatedChannel, CursorInfo,
     DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
-    Request, Retry, SettingInfo, TypedRequest, VerifiedPart, typed,
+    Request, Retry, SettingInfo, TypedRequest, UnexpectedAnswer, VerifiedPart, typed,
 };
 use tidelog_wire::ids::{
     Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
@@ -259,8 +259,8 @@ pub(crate) fn content_of<T>(
 }
 
 pub(crate) fn unexpected(node: NodeId, request: &Request) -> ClientError {
-    let (what, outcome) = (request.name().to_owned(), Outcome::unanswered(request));
-    ClientError::UnexpectedAnswer { node, what, outcome }
+    let outcome = Outcome::unanswered(request);
+    ClientError::UnexpectedAnswer(UnexpectedAnswer { node: Some(node), what: request.name(), outcome })
 }
 
 // Users and the rules for access: list and change them.
@@ -679,7 +679,7 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`]: nothing was appended.
     /// [`ClientError::MayHaveCommitted`]: the batch may have been appended, or may still be.
     pub async fn append(&self, channel: &str, log: LogId, batch: Bytes) -> Result<Appended, ClientError> {
-        self.append_with(channel, log, Request::Produce { log }, batch).await
+        self.append_with(channel, log, typed::produce(log, batch)).await
     }
 
     /// Appends one record batch unchanged, if the log ends at `base` with `chain`. So this call can be
@@ -697,18 +697,16 @@ impl Client {
         (base, chain, after): (Offset, Chain, Option<Chain>),
         batch: Bytes,
     ) -> Result<Appended, ClientError> {
-        let request = Request::Copy { log, base, chain, after, purpose: CopyPurpose::Restore };
-        self.append_with(channel, log, request, batch).await
+        let request = typed::copy(log, (base, chain, after), CopyPurpose::Restore, batch);
+        self.append_with(channel, log, request).await
     }
 
     async fn append_with(
         &self,
         channel: &str,
         log: LogId,
-        request: Request,
-        payload: Bytes,
+        request: TypedRequest<typed::BatchPlace>,
     ) -> Result<Appended, ClientError> {
-        let request = typed::append(request, payload);
         let usual = self.call_of(leader_of(channel, log), request.request());
         let call = Call { lane: Lane::Produce, payload: request.payload().clone(), ..usual };
         let (offsets, chain) = self.ask_with(&request, call).await?;

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::protocol::{
-    Answer, AnswerFrame, ErrorCode, FetchRequest, Isolation, OffsetSpec, Request,
+    Answer, AnswerFrame, ErrorCode, FetchRequest, Isolation, OffsetSpec, Request, UnexpectedAnswer,
 };
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
@@ -205,8 +205,9 @@ impl Consumer {
         let Ok(Answer::Fetched { high_watermark, last_stable_offset, log_start, next_offset, compacted_to }) =
             answered.answer
         else {
-            let what = "Fetch".to_owned();
-            return Err(ClientError::UnexpectedAnswer { node, what, outcome: Outcome::NotCommitted });
+            let unexpected =
+                UnexpectedAnswer { node: Some(node), what: "Fetch", outcome: Outcome::NotCommitted };
+            return Err(ClientError::UnexpectedAnswer(unexpected));
         };
         let end = if self.options.uncommitted { high_watermark } else { last_stable_offset };
         let (batches, next) =

@@ -4,15 +4,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use tidelog_messages::protocol::Outcome;
-use tidelog_messages::protocol::{ErrorReply, ProtocolError, unexpected_answer};
+use tidelog_messages::protocol::{ErrorReply, ProtocolError, UnexpectedAnswer};
 use tidelog_tls::TlsError;
 use tidelog_wire::batch::BatchError;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ClusterId, Incarnation, LogId, NodeId, Offset};
 use tidelog_wire::records::{BuildError, RecordsError};
 
 /// Why an operation of the client failed. Cheap to clone, because all records of a batch share one
 /// error.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ClientError {
     /// The profile, or a file that it names, cannot be read.
@@ -108,8 +109,8 @@ pub enum ClientError {
     )]
     ChannelChanged { channel: String },
     /// The node sent the wrong kind of answer.
-    #[error("{}", unexpected_answer(Some(*node), what))]
-    UnexpectedAnswer { node: NodeId, what: String, outcome: Outcome },
+    #[error(transparent)]
+    UnexpectedAnswer(UnexpectedAnswer),
     /// An earlier record of the partition failed. The client did not send this one, to keep the
     /// order.
     #[error(
@@ -159,7 +160,7 @@ impl ClientError {
     pub const fn outcome(&self) -> Outcome {
         match self {
             Self::MayHaveCommitted { .. } => Outcome::Unknown,
-            Self::UnexpectedAnswer { outcome, .. } => *outcome,
+            Self::UnexpectedAnswer(error) => error.outcome,
             Self::Refused { reply, .. } => Outcome::of(reply),
             Self::GroupNotCreated { source, .. } => source.outcome(),
             Self::LockLost { .. }
@@ -198,7 +199,7 @@ impl ClientError {
             }
             Self::GroupNotCreated { source, .. } => source.reason(),
             Self::WrongRecords { node, why } => format!("node {node}: {why}"),
-            Self::UnexpectedAnswer { node, .. } => format!("node {node} sent an unexpected answer"),
+            Self::UnexpectedAnswer(_) => "a node sent an unexpected answer".to_owned(),
             Self::Protocol { node, source } => format!("node {node}: {source}"),
             Self::WrongCluster { node, .. } | Self::ClusterReplaced { node, .. } => {
                 format!("node {node} belongs to another cluster")

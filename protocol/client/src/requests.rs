@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tidelog_messages::protocol::{
     AccessRequest, Answer, Cluster, CreatedChannel, PendingAnswer, Request, RequestError, RequestErrorKind,
 };
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{LogId, NodeId};
 
 use crate::admin::leader_of;
@@ -67,6 +68,6 @@ impl From<ClientError> for RequestError {
             _ if error.may_have_committed() => RequestErrorKind::MayHaveCommitted,
             _ => RequestErrorKind::Permanent,
         };
-        Self { kind, message: error.to_string(), reply: error.reply().cloned() }
+        Self { kind, code: error.code(), message: error.to_string(), reply: error.reply().cloned() }
     }
 }

@@ -61,9 +61,7 @@ pub use balance::{
     BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
     NodeLoad, PlannedMove, ReplicaProgress,
 };
-pub use calls::{
-    Cluster, PendingAnswer, RequestError, RequestErrorKind, UnexpectedAnswer, as_cause, unexpected_answer,
-};
+pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, UnexpectedAnswer, as_cause};
 pub use clients::{
     CLIENTS_LISTED_MAX, ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList,
     NodeReaders, Reader, ReaderKind,

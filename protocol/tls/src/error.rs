@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use rcgen::date_time_ymd;
 use rustls::pki_types::UnixTime;
 use tidelog_wire::certificates::PeerCertificate;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{CertificateId, ClusterId, NodeId};
 
 use crate::Holder;
@@ -14,7 +15,7 @@ use crate::Holder;
 pub type Result<T, E = TlsError> = std::result::Result<T, E>;
 
 /// Why a certificate, a key or a peer was rejected. Nothing was sent or changed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum TlsError {
     /// The file contains no certificate.
@@ -141,7 +142,7 @@ impl TlsError {
 }
 
 /// Rejection of a certificate that has a name of this cluster, but no trusted authority.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1415 the certificate of {holder} is not from an authority that {checker} trusts ({trusted}): give both the \
      current ca.pem, and a certificate of its newest authority"
@@ -154,7 +155,7 @@ pub(crate) struct UnknownAuthority {
 }
 
 /// Rejection of a peer of another cluster. This process logs it, and the peer receives it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1411 the certificate belongs to cluster {theirs}, but this is cluster {ours}: check the \
      addresses of the two clusters"
@@ -165,7 +166,7 @@ pub(crate) struct ForeignCluster {
 }
 
 /// Rejection of a certificate that is not valid at the current time of the checking process.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1426 the certificate of {holder} {validity}, and the clock of {checker} says {}: if that \
      clock is wrong, set it; otherwise issue a new certificate for {holder} (`tidelog certs issue`)",

@@ -30,8 +30,8 @@ const PACKAGERS: [Tool; 2] =
 /// The folder of the packages, below the target directory.
 pub(crate) const PACKAGES: &str = "packages";
 /// The crates that users put into their programs, and those that these need.
-const EMBEDDABLE: [&str; 5] =
-    ["tidelog-wire", "tidelog-messages", "tidelog-engine", "tidelog-tls", "tidelog-client"];
+const EMBEDDABLE: [&str; 6] =
+    ["tidelog-derive", "tidelog-wire", "tidelog-messages", "tidelog-engine", "tidelog-tls", "tidelog-client"];
 /// The folders in `examples` that must compile outside of the workspace.
 const COPIED_EXAMPLES: [&str; 2] = ["key-value", "redis-streams"];
 /// The other workspaces that depend on our crates. Only longer checks build them.

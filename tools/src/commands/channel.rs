@@ -12,6 +12,7 @@ use tidelog_client::{
     NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
 use tidelog_state::channels::settings::{Setting, with_unit};
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Offset;
 use tokio::time::{Duration, Instant};
 
@@ -337,7 +338,7 @@ async fn create_many(
                     if let Err(reply) = outcome {
                         refused.push(RefusedChannel {
                             name,
-                            failure: Failure::new(&reply, Outcome::of(&reply)),
+                            failure: Failure::of_part(&reply, Outcome::of(&reply)),
                         });
                     }
                     bar.inc(1);
@@ -346,9 +347,12 @@ async fn create_many(
             Err(error) if first => return Err(error.into()),
             // Earlier requests created channels, so the result lists the outcome of each channel.
             Err(error) => {
+                let error = CliError::from(error);
                 let failed = |name| RefusedChannel { name, failure: Failure::new(&error, error.outcome()) };
                 refused.extend(names.by_ref().take(size).map(failed));
-                let not_sent = || Failure::new(&"not sent after the failure", Outcome::NotCommitted);
+                let not_sent = || {
+                    Failure::of_part(&ErrorText::plain("not sent after the failure"), Outcome::NotCommitted)
+                };
                 refused.extend(names.by_ref().map(|name| RefusedChannel { name, failure: not_sent() }));
                 break;
             }

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use tidelog_messages::access::{Operation, Principal, ROLES_MAX};
 use tidelog_messages::protocol::{Answer, StaleKeys, TokenError, TokenLogin};
 use tidelog_state::cluster::events::quoted;
+use tidelog_wire::codes::{Coded, ErrorText};
 
 use super::Access;
 use crate::effects::Later;
@@ -34,7 +35,7 @@ pub trait Tokens: std::fmt::Debug + Send + Sync {
     fn stale_keys(&self) -> Option<StaleKeys>;
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 enum Refusal {
     #[error("E2720 this node accepts no tokens; set `oidc.issuer` on every node, or log in with a password")]
     NoProvider,
@@ -57,7 +58,7 @@ enum Refusal {
 
 impl From<Refusal> for TokenError {
     fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal.to_string())
+        Self::Refused(ErrorText::of(&refusal))
     }
 }
 
@@ -122,7 +123,7 @@ impl<'a> Access<'a> {
             .into());
         }
         let catalogue =
-            self.context.access_catalogue().map_err(|error| TokenError::Undecided(error.to_string()))?;
+            self.context.access_catalogue().map_err(|error| TokenError::Undecided(ErrorText::of(&error)))?;
         if catalogue.user(&login.user).is_some() {
             return Err(Refusal::Taken { user: login.user, reason: "has a password" }.into());
         }

@@ -15,7 +15,7 @@ impl Forwarder<'_> {
 
     /// As [`Forwarder::call_node`]: `node` answers, once. The request has no payload.
     pub(crate) async fn ask_node<T>(self, node: NodeId, request: TypedRequest<T>) -> Result<T, ErrorReply> {
-        request.call(|request, _| self.call_node(node, request)).await
+        request.call_without_payload(|request| self.call_node(node, request)).await
     }
 
     /// As [`Forwarder::send`]: `node` answers, and the request waits for no turn.
@@ -29,6 +29,7 @@ impl Forwarder<'_> {
 
     /// As [`Forwarder::call_all`]: all connected members answer. Errors and answers of another kind are left out.
     pub(crate) async fn ask_all<T>(self, request: TypedRequest<T>, within: Duration) -> Vec<(NodeId, T)> {
+        assert!(request.payload().is_empty(), "a request to all members has no payload");
         let answers = self.call_all(request.request().clone(), within).await;
         answers.into_iter().filter_map(|(node, answer)| Some((node, request.content_of(answer)?))).collect()
     }

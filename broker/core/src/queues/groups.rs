@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::ListedGroup;
 use tidelog_messages::protocol::{
-    Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
-    Retry, SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause, typed,
+    Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, Retry,
+    SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause, typed,
 };
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::cluster::events::{listed, quoted};
@@ -340,12 +340,13 @@ impl<'a> WorkQueues<'a> {
             let queue = queue_of(catalogue, group, *logs.first()?).ok()?;
             let placed: Vec<_> =
                 logs.iter().filter_map(|log| Some((place::group_of(catalogue, *log).ok()?, *log))).collect();
-            Some(self.at_leaders(queue, placed.into_iter(), QueueStep::Describe))
+            Some(self.at_leaders(placed.into_iter(), move |stored_by, logs| {
+                typed::queue_states(queue, stored_by, logs)
+            }))
         });
-        for answer in futures_util::future::join_all(asking.collect::<Vec<_>>()).await.into_iter().flatten() {
-            if let Ok(Answer::Queues(QueueAnswer::States(found))) = answer {
-                queues.extend(found.into_iter().filter(|queue| logs.remove(&queue.log)));
-            }
+        let answers = futures_util::future::join_all(asking.collect::<Vec<_>>()).await;
+        for found in answers.into_iter().flatten().flatten() {
+            queues.extend(found.into_iter().filter(|queue| logs.remove(&queue.log)));
         }
         queues.sort_unstable_by_key(|queue| queue.log);
         (queues, logs.into_iter().collect())
@@ -404,8 +405,9 @@ impl<'a> WorkQueues<'a> {
         for (&generation, starts) in &by_channel {
             let name = catalogue.name_of(generation).unwrap_or_default();
             if let Some(queue) = active(&catalogue, group, name) {
-                let answers = self.at_leaders(queue, starts.iter().copied(), QueueStep::CheckReset).await;
-                answers.into_iter().try_for_each(|answer| answer.map(drop))?;
+                let check = |stored_by, starts| typed::check_queue_reset(queue, stored_by, starts);
+                let answers = self.at_leaders(starts.iter().copied(), check).await;
+                answers.into_iter().collect::<Result<(), _>>()?;
             } else {
                 check_channel(&catalogue, &settings_of(&catalogue, group), name)?;
             }
@@ -449,7 +451,8 @@ impl<'a> WorkQueues<'a> {
             let moves = listed(
                 starts.iter().map(|(_, (log, offset))| format!("{name}/{} to {offset}", log.partition)),
             );
-            let answers = self.at_leaders(queue, starts.into_iter(), QueueStep::Reset).await;
+            let reset = |stored_by, starts| typed::reset_queue(queue, stored_by, starts);
+            let answers = self.at_leaders(starts.into_iter(), reset).await;
             if answers.iter().any(may_have_changed) {
                 *is_changed = true;
                 let verb = if answers.iter().all(Result::is_ok) { "reset" } else { "may have reset" };
@@ -489,7 +492,7 @@ impl<'a> WorkQueues<'a> {
     }
 }
 
-fn may_have_changed(answer: &Result<Answer, BrokerError>) -> bool {
+fn may_have_changed(answer: &Result<(), BrokerError>) -> bool {
     answer.as_ref().err().is_none_or(|error| error.reply().retry == Retry::MayHaveCommitted)
 }
 

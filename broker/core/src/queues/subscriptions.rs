@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
-    Answer, EventKind, Isolation, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
+    Answer, EventKind, Isolation, OffsetSpec, QueueAnswer, QueueStart, QueueStep, TypedRequest, typed,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
@@ -103,10 +102,10 @@ impl WorkQueues<'_> {
             starts.get(&log).map_or(QueueStart::Position(position), |offset| QueueStart::Offset(*offset))
         };
         let opens = logs.map(|(log, stored_by)| (stored_by, (log, start(log))));
-        self.at_leaders(queue, opens, QueueStep::Open)
+        self.at_leaders(opens, |stored_by, starts| typed::open_queue(queue, stored_by, starts))
             .await
             .into_iter()
-            .try_for_each(|answer| answer.map(drop))?;
+            .collect::<Result<(), _>>()?;
         self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
         self.context.note_event(
             EventKind::Group,
@@ -183,25 +182,18 @@ impl WorkQueues<'_> {
         self.current_catalogue().await.map_err(unknown)
     }
 
-    /// Has the leader of each raft group take a `step` with its items, as this node itself. Returns their answers.
-    pub(super) async fn at_leaders<T: Clone>(
+    /// Sends the leader of each raft group a `request` with its items, as this node itself. Returns their answers.
+    pub(super) async fn at_leaders<T, A>(
         self,
-        queue: QueueId,
         items: impl Iterator<Item = (GroupId, T)>,
-        step: fn(Vec<T>) -> QueueStep,
-    ) -> Vec<Result<Answer, BrokerError>> {
+        request: impl Fn(GroupId, Vec<T>) -> TypedRequest<A>,
+    ) -> Vec<Result<A, BrokerError>> {
         let mut by_group: BTreeMap<GroupId, Vec<T>> = BTreeMap::new();
         items.for_each(|(group, item)| by_group.entry(group).or_default().push(item));
 
-        let calls: Vec<_> = by_group
-            .into_iter()
-            .map(|(stored_by, items)| {
-                self.shared.cluster.call(
-                    Request::Queues(QueueRequest::Manage { queue, stored_by, step: step(items) }),
-                    Bytes::new(),
-                )
-            })
-            .collect();
+        let send = |request, payload| self.shared.cluster.call(request, payload);
+        let calls: Vec<_> =
+            by_group.into_iter().map(|(stored_by, items)| request(stored_by, items).call(send)).collect();
         join_all(calls).await.into_iter().map(|answer| answer.map_err(BrokerError::Forwarded)).collect()
     }
 

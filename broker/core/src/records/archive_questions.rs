@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead, ObjectError};
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_wire::batch::is_encrypted;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::Records;
@@ -144,7 +145,7 @@ fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
     } else if error.is_worth_a_retry() {
         not_ready!("the archive of log {log} ({error})")
     } else if is_absent(error) {
-        BrokerError::NotArchived { reason: error.to_string() }
+        BrokerError::NotArchived { reason: ErrorText::of(error) }
     } else {
         BrokerError::ReadFailed { log, reason: error.to_string() }
     }

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, AppendRequest, AppendedPart, ErrorReply, IdempotencyKey, Request, Retry,
+    Answer, AppendRequest, AppendedPart, ErrorReply, IdempotencyKey, Retry, typed,
 };
 use tidelog_state::channels::Channel;
 use tidelog_state::command::Command;
@@ -114,11 +114,12 @@ impl Records<'_> {
         let turn = self.context.turn(&turns, deadline).await;
         let _turn = turn.ok_or_else(|| not_ready!("the connection to node {node}").reply())?;
         let batches = parts.iter().map(|(partition, batch)| (*partition, batch.to_vec())).collect();
-        let request = Request::Append(AppendRequest { generation, key, batches });
-        match self.forwarder().send(node, request, Bytes::new()).await? {
-            Answer::Appended(results) if results.len() == parts.len() => Ok(results),
-            _ => Err(BrokerError::NoAnswer { node, what: "Append" }.reply()),
+        let request = typed::append(AppendRequest { generation, key, batches });
+        let results = self.forwarder().ask_at_once(node, request).await?;
+        if results.len() != parts.len() {
+            return Err(BrokerError::NoAnswer { node, what: "Append" }.reply());
         }
+        Ok(results)
     }
 
     /// Answers the message of another node.

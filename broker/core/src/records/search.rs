@@ -11,6 +11,7 @@
 //! Not here: waiting for new records, and quotas (`crate::access`).
 
 mod bounds;
+mod error;
 mod matcher;
 mod merge;
 mod registries;
@@ -32,6 +33,7 @@ use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::forwarding::is_worth_repeating;
 use crate::place;
 use merge::Merge;
+use tidelog_wire::codes::ErrorText;
 
 /// A step begins no scan after this time.
 const STEP_MAX: Duration = Duration::from_millis(500);
@@ -97,7 +99,7 @@ impl Records<'_> {
             page.position.lacks_leader = true;
             page.unavailable.get_or_insert_with(|| UnavailablePartitions {
                 partitions: Vec::new(),
-                reason: not_ready!("the meta group, which knows all partitions,").to_string(),
+                reason: ErrorText::of(&not_ready!("the meta group, which knows all partitions,")),
             });
         }
         let records_out = wide(page.records.len());
@@ -128,7 +130,7 @@ impl Records<'_> {
     }
 
     /// Lets `node` scan, or its successor as the leader. Fails with a message.
-    async fn scan_on(self, node: NodeId, scan: Scan) -> Result<Scanned, String> {
+    async fn scan_on(self, node: NodeId, scan: Scan) -> Result<Scanned, ErrorText> {
         let log = scan.log;
         let request = typed::scan(scan);
         let asked = Box::pin(async {
@@ -139,8 +141,8 @@ impl Records<'_> {
             }
         });
         match self.context.effects().timeout(SCAN_WAIT_MAX, asked).await {
-            Ok(answer) => answer.map_err(|error| error.message),
-            Err(_) => Err(not_ready!("log {log} on node {node}, or its archive,").to_string()),
+            Ok(answer) => answer.map_err(|error| ErrorText::of(&error)),
+            Err(_) => Err(ErrorText::of(&not_ready!("log {log} on node {node}, or its archive,"))),
         }
     }
 }

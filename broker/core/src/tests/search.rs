@@ -5,6 +5,7 @@ use tidelog_messages::protocol::{
     Answer, FoundRecord, RecordFilter, Request, Search, SearchAnswer, SearchPage, SearchRequest, SearchStart,
 };
 use tidelog_wire::batch::AnyBatch;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Chain;
 use tidelog_wire::records::TransactionEnd;
 
@@ -177,7 +178,7 @@ async fn a_search_from_an_offset_outside_of_the_log_is_not_complete() {
     assert_eq!((values(&page).concat(), page.position.unread), ("c".to_owned(), 1));
 
     let mut beyond = from(4);
-    assert!(step(&broker, &mut beyond).await.unavailable.unwrap().reason.starts_with("E2106"));
+    assert!(step(&broker, &mut beyond).await.unavailable.unwrap().reason.message.starts_with("E2106"));
     broker.records().produce(log, batch_of(&["d", "e"])).await.unwrap();
     assert_eq!(values(&all(&broker, beyond).await), ["e"]);
 }
@@ -201,7 +202,7 @@ impl Decoder for OneSchema {
     ) -> BoxFuture<'a, Option<Decoded>> {
         Box::pin(std::future::ready(Some(match bytes {
             [0, 1] => Decoded::Json { schema: "one".to_owned(), json: "\"paid\"".to_owned() },
-            _ => Decoded::Failed { message: "unknown schema".to_owned() },
+            _ => Decoded::Failed(ErrorText::plain("unknown schema")),
         })))
     }
 }

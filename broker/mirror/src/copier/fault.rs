@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ChannelUuid, Offset};
 
 use crate::source::SourceError;
 
 /// Why a copy does not advance. The copy keeps its records in each case.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the message of each variant describes it")]
 pub enum Fault {
     #[error(
@@ -60,22 +61,6 @@ impl From<SourceError> for Fault {
 impl Fault {
     pub(super) fn not_stored(cause: impl std::fmt::Display) -> Self {
         Self::NotStored { cause: cause.to_string() }
-    }
-
-    /// The number of the error, without its `E`.
-    #[must_use]
-    pub fn code(&self) -> u16 {
-        match self {
-            Self::Diverged { .. } => 2520,
-            Self::Truncated { .. } => 2521,
-            Self::Deleted => 2522,
-            Self::Recreated { .. } => 2523,
-            Self::BadBatch { .. } => 2524,
-            Self::OutcomeMissed { .. } => 2525,
-            Self::NotStored { .. } => 2526,
-            Self::Thinned { .. } => 2527,
-            Self::Source(error) => error.code(),
-        }
     }
 
     /// For how long each attempt must end with this fault before the log halts. `None` if it never does.

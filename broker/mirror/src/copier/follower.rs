@@ -19,6 +19,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{CopyNote, Fetched, Halt, LogMode, MirrorMarks, ModeRefusal, epoch_base_above};
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset, TimestampMs};
 use tidelog_wire::limits::KIB;
 
@@ -103,7 +104,7 @@ impl Follower {
             && let Ok(group) = tidelog_broker::current_group(handle, &handle.catalogue(), log)
         {
             let mut notes = Vec::from(notes_of(log, &self.tracker.progress()));
-            notes.push((log, CopyNote::Halt(Halt::new(fault.code(), &fault.to_string()))));
+            notes.push((log, CopyNote::Halt(Halt::of(&fault))));
             if self.upstream.note(group, notes).await {
                 tracing::error!(
                     "mirror `{}` has halted {}: {fault}",

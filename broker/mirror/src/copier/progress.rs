@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 use super::feed::Subscription;
@@ -19,7 +20,7 @@ pub struct Progress {
     /// The copy has all that the source had at this time.
     pub complete_at: Option<TimestampMs>,
     /// Why the last attempt has failed. It begins with a code.
-    pub error: Option<String>,
+    pub error: Option<ErrorText>,
 }
 
 /// The source had no record from `end` on at this time.
@@ -79,6 +80,6 @@ impl Tracker {
     }
 
     pub(super) fn set_fault(&self, fault: Option<&Fault>) {
-        locked(&self.0).progress.error = fault.map(Fault::to_string);
+        locked(&self.0).progress.error = fault.map(ErrorText::of);
     }
 }

@@ -2,10 +2,11 @@
 
 use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorReply, JobOutcome, MIRROR_PROBLEMS_MAX, Retry};
+use tidelog_wire::codes::Coded;
 
 use crate::source::SourceError;
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(crate) enum JobError {
     #[error(
         "E2570 the copy differs at offset {offset}: {what}; before a promotion, replace it with `tidelog mirror recopy --topics`"

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tidelog_broker::{BrokerError, Effects, Isolation, ResponseBudget};
 use tidelog_messages::kafka::{self, AbortedTransaction, ApiKey, ErrorCode, FetchPartition, FetchTopic};
 use tidelog_messages::protocol::{FetchRequest, OffsetSpec};
+use tidelog_wire::codes::{Code, Coded};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 
 use super::{JobError, Result};
@@ -47,7 +48,7 @@ pub(crate) struct Remote {
     /// The leaders of all topics, until an error casts doubt on them.
     known: Mutex<Option<Arc<Metadata>>>,
     /// The kind of error after which a job has given up. Thousands of others need not wait for it as long.
-    lasting: Mutex<Option<(u16, Option<ErrorCode>)>>,
+    lasting: Mutex<Option<(Option<Code>, Option<ErrorCode>)>>,
 }
 
 impl Remote {

@@ -1,9 +1,10 @@
 //! Why a source gives no answer. No message has a password or a private key.
 
 use tidelog_messages::kafka::{ApiKey, ErrorCode};
+use tidelog_wire::codes::Coded;
 
 /// Why a source gives no answer. `name` is the name of the source. Nothing has changed on this side.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the message of each variant describes it")]
 pub enum SourceError {
     #[error(
@@ -50,23 +51,6 @@ pub enum SourceError {
 }
 
 impl SourceError {
-    /// The number of the error, without its `E`.
-    #[must_use]
-    pub const fn code(&self) -> u16 {
-        match self {
-            Self::Name { .. } => 2560,
-            Self::NoFile { .. } => 2561,
-            Self::BadFile { .. } => 2562,
-            Self::Unreachable { .. } => 2563,
-            Self::Tls { .. } => 2564,
-            Self::Login { .. } => 2565,
-            Self::Malformed { .. } => 2566,
-            Self::Unsupported { .. } => 2567,
-            Self::OtherCluster { .. } => 2568,
-            Self::Refused { .. } => 2569,
-        }
-    }
-
     /// Kafka's code, if the source has refused the request.
     #[must_use]
     pub const fn refusal(&self) -> Option<ErrorCode> {

@@ -4,13 +4,13 @@ use std::fmt::Display;
 
 use tidelog_messages::protocol::{MIRROR_PROBLEMS_MAX, MirrorProblem, as_cause};
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, Coded};
 
 /// Most problems of each kind that are kept.
 const KEPT_MAX: usize = 1000;
 
 /// Names come from the source, so each message quotes them.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(crate) enum Problem {
     #[error(
         "E2540 topic {} is not copied, because a channel of this cluster has its name: choose other patterns, or make \
@@ -110,16 +110,16 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
-    pub(crate) fn fail(&mut self, problem: impl Display) {
+    pub(crate) fn fail(&mut self, problem: impl Coded + Display) {
         add(&mut self.failures, problem);
     }
 
-    pub(crate) fn warn(&mut self, problem: impl Display) {
+    pub(crate) fn warn(&mut self, problem: impl Coded + Display) {
         add(&mut self.warnings, problem);
     }
 
     /// The value, or else notes the failure.
-    pub(crate) fn check<T>(&mut self, result: Result<T, impl Display>) -> Option<T> {
+    pub(crate) fn check<T>(&mut self, result: Result<T, impl Coded + Display>) -> Option<T> {
         result.map_err(|error| self.fail(error)).ok()
     }
 
@@ -133,7 +133,7 @@ impl Problems {
     }
 }
 
-fn add(list: &mut Vec<MirrorProblem>, problem: impl Display) {
+fn add(list: &mut Vec<MirrorProblem>, problem: impl Coded + Display) {
     if list.len() < KEPT_MAX {
         let problem = MirrorProblem::of(problem);
         if !list.contains(&problem) {

@@ -14,6 +14,7 @@ use tidelog_messages::protocol::{
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::queues::DEAD_LETTERS;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::Round;
@@ -94,7 +95,8 @@ pub(super) async fn store(mirrors: &Mirrors, group: &str, changes: &Changes) -> 
             mirrors.broker.catch_up_catalogue().await;
         }
         // A worker may have subscribed first, with other offsets.
-        let queue = active().ok_or_else(|| crate::refused("its new subscription is not known yet"))?;
+        let queue = active()
+            .ok_or_else(|| crate::refused(ErrorText::plain("its new subscription is not known yet")))?;
         for (stored_by, starts) in by_group {
             call(mirrors, QueueRequest::Manage { queue, stored_by, step: QueueStep::Copy(starts) }).await?;
         }

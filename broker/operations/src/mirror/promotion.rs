@@ -6,10 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_messages::protocol::{
-    CopyState, MirrorAnswer, MirrorProblem, MirrorRequest, MirrorStatus, Outcome, RequestError,
-    UnexpectedAnswer, typed,
-};
+use tidelog_messages::protocol::typed::PromotionStep;
+use tidelog_messages::protocol::{CopyState, MirrorProblem, MirrorStatus, typed};
 
 use crate::AdminClient;
 use crate::error::{OperationError, Result};
@@ -49,19 +47,21 @@ pub async fn promote(
 ) -> Result<Promoted> {
     let (deadline, mut seen) = (client.now().saturating_add(wait), None);
     loop {
-        let request = MirrorRequest::Promote { name: name.to_owned(), topics: topics.to_vec(), seen };
-        let answer = client.call(typed::mirror(request)).await?;
-        if let MirrorAnswer::Quiet { seen: hash } = answer {
-            seen = Some(hash);
-            client.sleep(QUIET).await;
-        } else if let MirrorAnswer::Obstacles { problems, more } = answer {
-            if client.now() >= deadline {
-                return Ok(Promoted::Refused { problems, more });
+        match client.call(typed::promote(name, topics, seen)).await? {
+            PromotionStep::Quiet(hash) => {
+                seen = Some(hash);
+                client.sleep(QUIET).await;
             }
-            seen = None;
-            client.sleep(CHECK_PAUSE).await;
-        } else {
-            return Ok(Promoted::Done(Box::new(finish(client, status_in(answer)?, topics).await?)));
+            PromotionStep::Obstacles { problems, more } => {
+                if client.now() >= deadline {
+                    return Ok(Promoted::Refused { problems, more });
+                }
+                seen = None;
+                client.sleep(CHECK_PAUSE).await;
+            }
+            PromotionStep::Promoted(status) => {
+                return Ok(Promoted::Done(Box::new(finish(client, *status, topics).await?)));
+            }
         }
     }
 }
@@ -78,17 +78,8 @@ pub async fn failover(
     gap: u64,
     accept_loss: bool,
 ) -> Result<MirrorStatus> {
-    let request =
-        MirrorRequest::Failover { name: name.to_owned(), topics: topics.to_vec(), gap, accept_loss };
-    let status = status_in(client.call(typed::mirror(request)).await?)?;
+    let status = client.call(typed::failover(name, topics, gap, accept_loss)).await?;
     if accept_loss { finish(client, status, topics).await } else { Ok(status) }
-}
-
-fn status_in(answer: MirrorAnswer) -> Result<MirrorStatus> {
-    if let MirrorAnswer::Promoted(status) = answer {
-        return Ok(*status);
-    }
-    Err(RequestError::from(UnexpectedAnswer { what: "Mirror", outcome: Outcome::Unknown }).into())
 }
 
 /// Waits until each channel of `status` has reported that it is writable.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tidelog_archive::ListedKeys;
 use tidelog_engine::encryption::KeyError;
-use tidelog_messages::protocol::{KeyAnswer, KeyRequest, typed};
+use tidelog_messages::protocol::typed;
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::machine::Catalogue;
@@ -77,11 +77,11 @@ impl Found {
 
 /// Asks the cluster to store the key files of its live channels again. If that fails, the restore names what it still lacks.
 async fn store_key_files(client: &AdminClient) {
-    let status = client.call(typed::keys(KeyRequest::Status { with_archive: false })).await;
-    if let Ok(KeyAnswer::Status(status)) = status
+    let status = client.call(typed::key_status(false)).await;
+    if let Ok(typed::KeyProgress::Done(status)) = status
         && let Some(master) = status.current
     {
-        drop(client.call(typed::keys(KeyRequest::Finish { master })).await);
+        drop(client.call(typed::finish_key_change(master)).await);
     }
 }
 

@@ -101,7 +101,7 @@ async fn restore_one(
     request: MirrorRequest,
     logs: &[(&RestoredLog, &Link)],
 ) -> Result<(), RequestError> {
-    client.call(typed::mirror(request)).await?;
+    client.call(typed::change_mirror(request)).await?;
     let mut copies = BTreeMap::new();
     for (log, _) in logs {
         let known = marks(state, log.from);
@@ -109,7 +109,9 @@ async fn restore_one(
         let MirrorMarks { source_end, complete_at, halt, .. } = known.cloned().unwrap_or_default();
         let halt = halt.map(|halt| (halt.code, halt.message));
         let copy = RestoredCopy { log: log.log, source_end, complete_at, is_unproven, halt };
-        client.call_leader(&log.channel, log.log, typed::mirror(MirrorRequest::RestoreCopy(copy))).await?;
+        client
+            .call_leader(&log.channel, log.log, typed::change_mirror(MirrorRequest::RestoreCopy(copy)))
+            .await?;
         copies.insert(log.from, log.log);
     }
     for positions in &state.positions {

@@ -7,6 +7,7 @@ use tidelog_state::channels::Channel;
 use tidelog_state::cluster::{GroupPlacement, NodeState, Want};
 use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::balance::FREE_PERCENT_MIN;
@@ -14,7 +15,7 @@ use super::loads::{Loads, total};
 use super::target::target;
 
 /// The reason why a change is not possible now.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum RemovalRefusal {
     /// The node does not exist.

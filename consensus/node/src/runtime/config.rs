@@ -24,6 +24,7 @@ use tidelog_state::logs::PRODUCER_EXPIRY_DELAY;
 use tidelog_state::versions::APPLY_VERSION;
 use tidelog_tls::Credentials;
 use tidelog_wire::address::Address;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
 use super::executor::Executor;
@@ -305,7 +306,7 @@ pub enum WhenDiskFull {
 }
 
 /// Why a node did not start.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum StartError {
     /// The engine cannot open the data directory.

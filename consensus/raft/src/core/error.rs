@@ -4,10 +4,11 @@
 //! or acknowledges, because its answers might be wrong. Neither stops the node.
 
 use tidelog_engine::replica::EntryId;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
 /// Why a peer's message was dropped. Nothing changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum MessageRefusal {
     /// This node has no replica of the group.
@@ -73,7 +74,7 @@ pub enum MessageRefusal {
 }
 
 /// Why a replica is halted. A halted replica neither votes nor acknowledges.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum HaltReason {
     /// The votes file has a vote that the raft log lacks: the log lost its end.
@@ -210,7 +211,7 @@ impl HaltReason {
 }
 
 /// The core cannot be built.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum CoreError {
     /// A setting is out of range.

@@ -3,6 +3,7 @@
 //!
 //! The codes are E21xx because clients get these errors. A front-end passes them on as they are.
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::members::ChangeRefusal;
@@ -14,7 +15,7 @@ pub const RETRY_MS: u32 = 20;
 ///
 /// After [`ProposeError::MayHaveCommitted`] the command may still be applied. After every other
 /// error it never will be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ProposeError {
     /// Another node leads the group.

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use raft::eraftpb::Entry;
 use tidelog_engine::storage::salvage::Salvage;
 use tidelog_engine::storage::{File, Position, is_refusal};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 
@@ -30,7 +31,7 @@ const BLOCK_BYTES: u64 = 4 << 10;
 const PATTERN: u8 = 0xa5;
 
 /// A block without which the raft log cannot be opened.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1109 {path}: the disk cannot read a block of the raft log: {said}; it may hold votes and acknowledged \
      entries, so no replica of this node runs, and the node keeps its files until other nodes can replace \

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tidelog_engine::storage::{FileFacts, OpenMode, Storage, is_gone, parent};
+use tidelog_wire::codes::Coded;
 
 use super::RaftLogError;
 
@@ -24,7 +25,7 @@ use super::RaftLogError;
 const TRUNCATED: &str = "truncated";
 
 /// A file or directory is no longer where it was opened.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1280 {path}: not where this node opened it: the data directory or a part of it was deleted, moved, \
      or hidden by a new mount; further writes would be lost, so this process stops: if the directory was \
@@ -49,7 +50,7 @@ impl NotInPlace {
 }
 
 /// Another program has truncated a file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1108 {path}: expected at least {expected} bytes, found {found}: another program has truncated this \
      file of the raft log; further writes would be lost, so this process stops: keep that program away \

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
 use super::manifest::ManifestFault;
@@ -10,7 +11,7 @@ use crate::raft_log::RaftLogError;
 
 /// A snapshot cannot be exported, fetched or installed. The current state of the replica is
 /// unchanged, unless the variant says otherwise.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum SnapshotError {
     /// The received bytes are not a usable manifest.

@@ -7,6 +7,7 @@ use std::{fmt, io};
 use quinn::VarInt;
 use tidelog_tls::{Refusal, TlsError, refusal};
 use tidelog_wire::address::Address;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
 
 /// Why this node refuses a request of another node. The transport sends the text, see
@@ -14,7 +15,7 @@ use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
 pub type ServeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why communication with another node failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum TransportError {
     /// Cannot listen on the address for peers.

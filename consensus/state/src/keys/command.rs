@@ -1,6 +1,7 @@
 //! The commands that change the keys in the catalogue, and their refusals.
 
 use tidelog_messages::access::UserKeys;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 use tidelog_wire::{encode_enum, encode_struct};
@@ -40,7 +41,7 @@ encode_struct!(LogKey { key, plain_end });
 
 encode_enum! {
     /// Why the keys have not changed.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the messages explain the refusals")]
     pub enum KeyRefusal {
         #[error("E1920 this cluster does not encrypt; nothing was changed: run `tidelog keys enable` first")]

@@ -8,6 +8,7 @@ use tidelog_engine::log::{AppendError, LogError, SyncError};
 use tidelog_engine::replica::{CheckpointError, EntryId};
 use tidelog_engine::seeded;
 use tidelog_wire::batch::BatchError;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::fields::MalformedField;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
@@ -15,7 +16,7 @@ use crate::command::EntryError;
 
 /// Apply of a group has stopped on this replica. It never skips the entry. It continues only after
 /// the replica is restarted, by the node itself or with the node.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ApplyError {
     /// The entry does not decode.

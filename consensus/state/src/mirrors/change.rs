@@ -5,6 +5,7 @@
 
 use tidelog_messages::access::Acl;
 use tidelog_messages::protocol::{MIRROR_PATTERNS_MAX, MirrorSpec, Promotion};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset};
 use tidelog_wire::{encode_enum, encode_struct};
 
@@ -110,7 +111,7 @@ encode_struct! {
 
 encode_enum! {
     /// Why the mirrors of a cluster do not allow a change.
-    #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+    #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the messages explain the refusals")]
     pub enum MirrorRefusal {
         #[error("E1820 there is no mirror `{name}`; nothing was changed: `tidelog mirror status` lists all mirrors")]

@@ -13,6 +13,7 @@ use std::ops::Range;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogState};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_messages::protocol::PromotedLog;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset, ProducerEpoch};
 use tidelog_wire::lengths::wide;
 
@@ -27,7 +28,7 @@ use crate::machine::error::ApplyError;
 use crate::outcome::Outcome;
 
 /// The halts that need no source.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 enum Halted {
     /// It could only end at an offset of the source.
     #[error(
@@ -51,12 +52,7 @@ enum Halted {
 
 impl From<Halted> for Halt {
     fn from(reason: Halted) -> Self {
-        let code = match reason {
-            Halted::OwnTransaction(_) => OWN_TRANSACTION,
-            Halted::OwnRecords(_) => 1802,
-            Halted::Earlier(_) => 1803,
-        };
-        Self::new(code, &reason.to_string())
+        Self::of(&reason)
     }
 }
 

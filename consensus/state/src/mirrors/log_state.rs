@@ -3,8 +3,10 @@
 //!
 //! Not here: which mode a log should have (the catalogue).
 
+use std::fmt::Display;
 use std::ops::Range;
 
+use tidelog_wire::codes::{Code, Coded};
 use tidelog_wire::ids::{Chain, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
 
@@ -41,6 +43,11 @@ pub struct Halt {
 }
 
 impl Halt {
+    /// The halt for `error`.
+    pub fn of(error: &(impl Coded + Display)) -> Self {
+        Self::new(error.code().map_or(0, Code::number), &error.to_string())
+    }
+
     /// Keeps the first 1,024 bytes of `message`.
     #[must_use]
     pub fn new(code: u16, message: &str) -> Self {

@@ -1,5 +1,6 @@
 //! Why a command of queues or share groups changed nothing.
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 
 use super::command::{GROUP_SUBSCRIPTIONS_MAX, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
@@ -7,7 +8,7 @@ use crate::outcome::{Outcome, Refusal};
 
 encode_enum! {
     /// Why a command changed no queue or share group.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the messages explain the refusals")]
     pub enum QueueRefusal {
         #[error("the queue has changed or was deleted meanwhile")]

@@ -1,5 +1,6 @@
 //! Why a command of a transaction changed nothing.
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 
 use super::command::TRANSACTION_LOGS_MAX;
@@ -7,7 +8,7 @@ use crate::outcome::{Outcome, Refusal};
 
 encode_enum! {
     /// Why a request of a transaction changed nothing.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the messages explain the refusals")]
     pub enum TransactionRefusal {
         #[error(

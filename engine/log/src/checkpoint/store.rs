@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
 
@@ -23,7 +24,7 @@ use crate::storage::{
 pub(crate) const KEPT: usize = 2;
 
 /// A checkpoint could not be written or loaded.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum CheckpointError {

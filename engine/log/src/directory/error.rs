@@ -3,13 +3,15 @@
 use std::io;
 use std::path::PathBuf;
 
+use tidelog_wire::codes::Coded;
+
 use super::identity::IdentityError;
 use super::lock::LockError;
 use super::raft_volume::VolumeError;
 use crate::checkpoint::CheckpointError;
 
 /// Why a data directory could not be opened or formatted.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum OpenError {

@@ -28,6 +28,7 @@ use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
 use crate::storage::io_errors::is_refusal;
 use crate::storage::{Storage, create_dir_durably, read_whole, replace_file};
 use table::{IdentityAction, Seen};
+use tidelog_wire::codes::Coded;
 
 /// The format of a new directory.
 pub const FORMAT: u16 = 1;
@@ -77,7 +78,7 @@ pub struct OpenedIdentity {
 }
 
 /// The identity cannot be used. Nothing was changed, except possibly after [`IdentityError::Io`].
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum IdentityError {
     /// Both copies are damaged.

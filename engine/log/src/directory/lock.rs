@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
+use tidelog_wire::codes::Coded;
 
 use crate::storage::{DirectoryLock, OpenMode, Storage};
 
@@ -16,7 +17,7 @@ use crate::storage::{DirectoryLock, OpenMode, Storage};
 const NAME: &str = "lock";
 
 /// The lock was not taken. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum LockError {
     /// The directory is open already.

@@ -21,6 +21,7 @@ mod tests;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::TimestampMs;
 
 use crate::locks::{Mutex, locked};
@@ -77,7 +78,7 @@ pub struct Quarantined {
 }
 
 /// A file operation of the quarantine failed. The original is unchanged or was moved completely.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[error(
     "E0209 {path}: cannot {action} in quarantine: {source}; nothing was cut: check the disk and its free \
      space, then start again"

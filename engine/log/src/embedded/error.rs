@@ -1,10 +1,12 @@
 //! Errors of embedded logs.
 
+use tidelog_wire::codes::Coded;
+
 use crate::checkpoint::CheckpointError;
 use crate::log::{AppendError, LogError, SyncError};
 
 /// Why an operation on an embedded log failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 pub enum EmbeddedError {
     /// The batch was not written.

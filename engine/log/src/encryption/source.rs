@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process_group};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::lengths::wide;
 use zeroize::Zeroizing;
 
@@ -38,7 +39,7 @@ pub enum KeySource {
 }
 
 /// Why a [`KeySource`] gave no keys.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum KeySourceError {
     #[error("E2640 {}: cannot read the master keys: {source}; check the path and its permissions", path.display())]

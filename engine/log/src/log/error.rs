@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ClusterId, LogId, Offset};
 
 use super::Appended;
@@ -17,7 +18,7 @@ use crate::storage::Position;
 
 /// The operating system has no file descriptor left. Nothing was changed; the same call may be
 /// repeated.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[error(
     "E0133 {path}: no file descriptor is left to open it ({source}); nothing was written: raise the limit of open files \
      (`LimitNOFILE`, `ulimit -n`); a node retries by itself, a program that embeds the engine must repeat the call"
@@ -31,7 +32,7 @@ pub struct OutOfHandles {
 }
 
 /// A log could not be opened, changed or removed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum LogError {
@@ -119,7 +120,7 @@ pub enum LogError {
 }
 
 /// The batch was not appended.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum AppendError {
@@ -173,7 +174,7 @@ pub struct AppendManyError {
 }
 
 /// Nothing was read.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ReadError {
@@ -214,7 +215,7 @@ pub enum ReadError {
 }
 
 /// Appended data is not known to be durable.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum SyncError {

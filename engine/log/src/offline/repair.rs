@@ -30,6 +30,7 @@ mod torn;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::error::OfflineError;
@@ -93,7 +94,7 @@ pub struct Repaired {
 }
 
 /// The repair failed completely or in part.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 pub enum RepairError {
     /// Another process uses the data directory. Nothing was changed.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::records::{BuildError, RecordsError};
 
 use crate::directory::OpenError;
@@ -13,7 +14,7 @@ use crate::log::{AppendError, ReadError};
 ///
 /// The text begins with a stable code, which has a page in `docs/errors`, and ends with the next
 /// step. `Debug` gives the same text, so a `main` that returns this error prints it.
-#[derive(thiserror::Error)]
+#[derive(thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Error {

@@ -1,7 +1,9 @@
 //! Errors of record batches, each with its own code.
 
+use crate::codes::Coded;
+
 /// Why a node or client rejects bytes as a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum BatchError {
     /// The bytes end before the header does, or before the end that its `length` field declares.

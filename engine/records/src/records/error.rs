@@ -1,9 +1,10 @@
 //! Errors of reading or building the records of a batch, each with its own code.
 
 use crate::batch::{BatchError, Codec};
+use crate::codes::Coded;
 
 /// A codec that this program was built without.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1531 batch: compressed with {name}, and this program was built without that codec; the batch is unchanged: \
      enable the cargo feature `{name}` of `tidelog-engine`", name = .codec.name()
@@ -14,7 +15,7 @@ pub struct CodecMissing {
 }
 
 /// Why a consumer cannot read the records of a batch.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum RecordsError {
     /// The header of the batch breaks a rule. A newer release may have written it.
@@ -64,7 +65,7 @@ impl RecordsError {
 }
 
 /// Why a producer cannot build a batch.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum BuildError {
     /// The record is too large even for an empty batch. It was not added.

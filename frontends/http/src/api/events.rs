@@ -76,7 +76,7 @@ impl Stream {
         let page = operations::follow(&self.caller, &mut self.search, HEARTBEAT).await?;
         let mut text: String = page.gaps.iter().map(|gap| event("gap", None, gap)).collect();
         let (partitions, reason) =
-            page.unavailable.map(|some| (some.partitions, some.reason)).unwrap_or_default();
+            page.unavailable.map(|some| (some.partitions, some.reason.message)).unwrap_or_default();
         if partitions != self.unavailable {
             text += &event("unavailable", None, &json!({ "partitions": partitions, "reason": reason }));
         }

@@ -13,6 +13,7 @@ use tidelog_messages::protocol::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchGap, SearchPage, SearchStart,
     UnavailablePartitions,
 };
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 
 use super::offsets::NextOffset;
@@ -208,7 +209,9 @@ impl From<FoundRecord> for ChannelRecord {
             Decoded::Json { schema, json } => {
                 Decoding { schema: Some(schema), json: Some(json), error: None }
             }
-            Decoded::Failed { message } => Decoding { schema: None, json: None, error: Some(message) },
+            Decoded::Failed(ErrorText { message, .. }) => {
+                Decoding { schema: None, json: None, error: Some(message) }
+            }
         };
         Self {
             partition,

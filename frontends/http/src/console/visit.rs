@@ -5,12 +5,12 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::HeaderValue;
 use maud::{Markup, PreEscaped};
 
 use super::plots;
 use crate::caller::HttpCaller;
-use crate::problem::Problem;
+use crate::problem::{Problem, Refusal};
 
 /// One request for a page.
 pub(super) struct Visit {
@@ -113,12 +113,9 @@ pub(super) async fn within<T>(
     seconds: u64,
     work: impl Future<Output = Result<T, Problem>>,
 ) -> Result<T, Problem> {
-    tokio::time::timeout(Duration::from_secs(seconds), work).await.unwrap_or_else(|_| {
-        let message = format!(
-            "E2282 the cluster did not answer within {seconds} s; nothing was changed: read the verdict in the overview"
-        );
-        Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &message))
-    })
+    tokio::time::timeout(Duration::from_secs(seconds), work)
+        .await
+        .unwrap_or_else(|_| Err(Refusal::Slow { seconds }.into()))
 }
 
 /// The contents of a page, without the frame.

@@ -163,8 +163,8 @@ pub(super) async fn authenticate(
     match broker.access().log_in_with_token(token).await {
         Ok(login) if is_own(&login.user) => Ok(Ok(login)),
         Ok(_) => Ok(Err(misuse("an authorization id of another user"))),
-        Err(TokenError::Refused(reason)) => Ok(Err(Denied::Token(reason))),
-        Err(TokenError::Undecided(cause)) => Err(Broken::Undecided(cause)),
+        Err(TokenError::Refused(reason)) => Ok(Err(Denied::Token(reason.message))),
+        Err(TokenError::Undecided(cause)) => Err(Broken::Undecided(cause.message)),
     }
 }
 

@@ -6,6 +6,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use tidelog_wire::codes::Coded;
+
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names explain the variants")]
@@ -30,7 +32,7 @@ impl fmt::Display for Origin {
 }
 
 /// Why the configuration was rejected. Nothing was started, opened or written.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the variants")]
 pub enum ConfigError {
     #[error(
@@ -65,5 +67,6 @@ pub enum ConfigError {
     },
     /// Wrong flags, or a request for help or the version. The text comes from clap.
     #[error("{0}")]
+    #[code(none)]
     Usage(Box<clap::Error>),
 }

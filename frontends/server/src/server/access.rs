@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, Stat, stat};
 use rustix::process::geteuid;
+use tidelog_wire::codes::Coded;
 
 use crate::config::Settings;
 
 /// A path that other users can read.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error("E2244 {}: mode {:o} lets other users of this machine read {what}: `chmod {narrower} {}`", path.display(), mode.as_raw_mode(), path.display())]
 pub(super) struct Exposed {
     path: PathBuf,
@@ -28,7 +29,7 @@ pub(super) struct Exposed {
 }
 
 /// The node runs with the key `development`.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[error(
     "E2290 `development` is set, so everyone who reaches a Kafka port without TLS may read, write and delete all \
      channels: publish the port on 127.0.0.1 only"

@@ -17,6 +17,7 @@ use std::fmt;
 
 use tidelog_broker::{FrontEndCounts, MemoryLimit};
 use tidelog_engine::directory::segment_handles_max;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::lengths::{narrow, wide};
 
 use super::machine::{Available, Machine};
@@ -60,7 +61,7 @@ pub struct Capacity {
 }
 
 /// A limit allows more than the machine has.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[error("E2245 {problem}; under load the node may fail for lack of memory or files: {next}")]
 pub(super) struct Excess {
     problem: String,

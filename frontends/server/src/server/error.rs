@@ -7,12 +7,13 @@ use std::path::PathBuf;
 use tidelog_engine::directory::identity::IdentityError;
 use tidelog_engine::encryption::KeySourceError;
 use tidelog_tls::TlsError;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::NodeId;
 
 use crate::config::ConfigError;
 
 /// Why the node does not run.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages explain the variants")]
 pub enum ServerError {
@@ -89,6 +90,11 @@ pub enum ServerError {
          disk and the other nodes, or raise `stop_seconds`"
     )]
     StopCutShort { seconds: u64 },
+    #[error(
+        "E2758 {path}: the node has stopped, but its data directory is still in use after {seconds} s; no acknowledged record \
+         is lost: drop each session of this node before you start it again"
+    )]
+    StillInUse { path: PathBuf, seconds: u64 },
     #[error(transparent)]
     Archive(#[from] tidelog_archive::ObjectError),
     #[error("E2212 cannot {action}: {source}; check the limits of the process, then start again")]

@@ -172,12 +172,12 @@ impl Server {
     /// 15 s for the last user of the data directory, so that another node can open that.
     ///
     /// # Errors
-    /// As [`Server::ended`].
+    /// As [`Server::ended`], or [`ServerError::StillInUse`].
     pub async fn stop(mut self) -> Result<(), ServerError> {
         self.begin_stop();
         let ended = self.ended().await;
-        released(&self.data_dir).await;
-        ended
+        let released = released(&self.data_dir).await;
+        ended.and(released)
     }
 
     /// Waits until the node has ended. Without a stop, that happens only after an error. Only the first result has it.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use tidelog_engine::storage::Storage;
 use tidelog_tls::{HostCredentials, PemFile};
 use tidelog_wire::address::Host;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::TimestampMs;
 
 use super::credentials::read_text;
@@ -50,7 +51,7 @@ impl HostFiles {
 }
 
 /// Clients will refuse the certificate. The node serves all others, so this is a warning.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(super) enum Unfit {
     #[error(
         "E2280 {}: the certificate does not name {host}, which Kafka clients get as the address of this node, so they \

@@ -25,7 +25,7 @@ use futures_util::FutureExt as _;
 use tidelog_broker::{Broker, Later};
 use tidelog_node::runtime::{Fatal, NodeHandle, Reformat, Start};
 use tokio::sync::{oneshot, watch};
-use tokio::task::{Id, JoinSet};
+use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::timeout;
 
 use super::capacity::Capacity;
@@ -123,7 +123,7 @@ async fn serve(
         let mut starting = starting(plan, signals, again.take(), &fatal);
         let (mut serving, opened) = tokio::select! {
             started = &mut starting => started?,
-            _ = &mut stop => return end_start(plan, starting).await,
+            _ = &mut stop => return end_start(plan, starting, &failures).await,
         };
         let event = match opened {
             Err(error) => Event::FrontEndEnded(error),
@@ -140,12 +140,16 @@ async fn serve(
         match event {
             Event::Stop => return stop_in_time(plan, serving, &mut failures).await,
             Event::FrontEndEnded(error) => {
-                return stop_in_time(plan, serving, &mut failures).await.and(Err(error));
+                // A further front-end may panic in the stop, but the first one is the cause.
+                return match stop_in_time(plan, serving, &mut failures).await {
+                    Ok(()) | Err(ServerError::FrontEndEnded { .. }) => Err(error),
+                    Err(worse) => Err(worse),
+                };
             }
             Event::Failed(reason) => return Err(abandon_in_time(plan, serving, reason).await),
             Event::Rejoin(reformat) => {
                 // The next start gives up all replicas, so there is nothing to transfer or to sync.
-                serving.abandon().await;
+                serving.abandon().await?;
                 again = Some(Start::Rejoin { given_up: reformat.given_up });
             }
         }
@@ -163,15 +167,27 @@ fn starting(plan: &Arc<Plan>, signals: &Arc<Signals>, again: Option<Start>, fata
 }
 
 /// Ends a node that is still starting. A recovery cannot be interrupted within the process, so it may outlast `stop_seconds`.
-async fn end_start(plan: &Plan, starting: Later<Started>) -> Result<(), ServerError> {
+/// The stop does not hide an error of the start.
+async fn end_start(
+    plan: &Plan,
+    starting: Later<Started>,
+    failures: &watch::Receiver<Option<String>>,
+) -> Result<(), ServerError> {
     let ending = async {
-        if let Ok((serving, _)) = starting.await {
-            serving.abandon().await;
-        }
+        let (serving, opened) = starting.await?;
+        let abandoned = serving.abandon().await;
+        opened.and(abandoned)
     };
     let seconds = plan.configuration.settings.stop_seconds;
     let ended = timeout(Duration::from_secs(seconds), tokio::spawn(ending.boxed())).await;
-    ended.map(drop).map_err(|_| ServerError::StopCutShort { seconds })
+    if let Some(reason) = failures.borrow().clone() {
+        return Err(ServerError::Failed { reason });
+    }
+    match ended {
+        Ok(Ok(result)) => result,
+        Ok(Err(panic)) => Err(ServerError::Failed { reason: format!("its start has ended: {panic}") }),
+        Err(_late) => Err(ServerError::StopCutShort { seconds }),
+    }
 }
 
 /// The hook of the node, and the first reason that it has got.
@@ -221,7 +237,7 @@ async fn stop_in_time(
     };
     let failed = failures.borrow().clone();
     match failed.map_or(stopped, Err) {
-        Ok(Ok(())) => Ok(()),
+        Ok(Ok(stopped)) => stopped,
         Ok(Err(_late)) => {
             // A thread may hang on a broken disk.
             tokio::spawn(serving.abandon().boxed());
@@ -239,7 +255,8 @@ async fn abandon_in_time(plan: &Plan, serving: Serving, reason: String) -> Serve
 }
 
 impl Serving {
-    async fn stop(&mut self) {
+    /// The error is that of a front-end that has panicked meanwhile.
+    async fn stop(&mut self) -> Result<(), ServerError> {
         self.tasks.abort_all();
         self.front_ends.announce_stop().await;
         let mut stopping = self.handle.watch_stopping();
@@ -250,15 +267,15 @@ impl Serving {
             self.broker.begin_stop();
         };
         tokio::join!(self.handle.stop(), refusing);
-        self.front_ends.finish().await;
+        self.front_ends.finish().await
     }
 
     /// Ends the node as if its process had been killed, and then its front-ends.
-    async fn abandon(mut self) {
+    async fn abandon(mut self) -> Result<(), ServerError> {
         self.broker.begin_stop();
         self.handle.abandon().await;
         self.front_ends.stop.announced.send_replace(true);
-        self.front_ends.finish().await;
+        self.front_ends.finish().await
     }
 }
 
@@ -269,10 +286,21 @@ impl FrontEnds {
 
     /// Completes when a task has ended.
     async fn ended(&mut self) -> ServerError {
-        let (id, how) = match self.tasks.join_next_with_id().await {
-            Some(Ok((id, ()))) => (id, "its task has returned".to_owned()),
-            Some(Err(error)) => (error.id(), error.to_string()),
+        match self.tasks.join_next_with_id().await {
+            Some(joined) => self.error_of(joined),
             None => std::future::pending().await,
+        }
+    }
+
+    /// Fails if a task has ended.
+    pub(super) fn check(&mut self) -> Result<(), ServerError> {
+        self.tasks.try_join_next_with_id().map_or(Ok(()), |joined| Err(self.error_of(joined)))
+    }
+
+    fn error_of(&self, joined: Result<(Id, ()), JoinError>) -> ServerError {
+        let (id, how) = match joined {
+            Ok((id, ())) => (id, "its task has returned".to_owned()),
+            Err(error) => (error.id(), error.to_string()),
         };
         ServerError::FrontEndEnded { front_end: self.names.get(&id).copied().unwrap_or_default(), how }
     }
@@ -283,12 +311,19 @@ impl FrontEnds {
         self.stop.announced.closed().await;
     }
 
-    async fn finish(&mut self) {
+    /// Lets the front-ends answer their last requests. Fails if one of them panics.
+    async fn finish(&mut self) -> Result<(), ServerError> {
         self.stop.finishing.send_replace(true);
-        let ended = async { while self.tasks.join_next().await.is_some() {} };
+        let mut first_panic = None;
+        let ended = async {
+            while let Some(joined) = self.tasks.join_next().await {
+                first_panic = first_panic.take().or(joined.err());
+            }
+        };
         if timeout(STOP_WITHIN + CLOSE_WITHIN, ended).await.is_err() {
             tracing::warn!("the stop interrupts a front-end, because it took too long");
             self.tasks.shutdown().await;
         }
+        first_panic.map_or(Ok(()), |panic| Err(self.error_of(Err(panic))))
     }
 }

@@ -17,6 +17,7 @@ use tidelog_broker::{Broker, Decoded, Decoder, RecordPart, Schemas};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::runtime::{Clock as _, SystemClock};
 use tidelog_schemas::{ANSWER_BYTES_MAX, Answer, Cache, Lookups, Registry};
+use tidelog_wire::codes::ErrorText;
 
 use super::credentials::read_text;
 use super::error::ServerError;
@@ -94,7 +95,7 @@ impl Decoder for PageDecoder {
             };
             Some(match self.schemas.0.decode(bytes, header, lookups).await.transpose()? {
                 Ok(tidelog_schemas::Decoded { schema, json }) => Decoded::Json { schema, json },
-                Err(error) => Decoded::Failed { message: error.to_string() },
+                Err(error) => Decoded::Failed(ErrorText::of(&error)),
             })
         })
     }

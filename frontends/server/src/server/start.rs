@@ -128,7 +128,8 @@ pub(super) async fn start(
     let (addresses, bound) = match again {
         Some(start) => {
             prepared.start = start;
-            released(&settings.data_dir).await;
+            // After a timeout, the start reports the process that holds the directory.
+            drop(released(&settings.data_dir).await);
             ports::claim_again(&wanted, &plan.front_ends).await?
         }
         None => ports::claim(&wanted, &plan.front_ends)?,
@@ -198,6 +199,8 @@ pub(super) async fn start(
         traces: None,
     };
     let served = late.into_iter().try_for_each(|bound| serve(&mut serving.front_ends, bound));
+    // A front-end may have ended during the recovery.
+    let served = served.and_then(|()| serving.front_ends.check());
     let opened = served.and_then(|()| open(&mut serving, &host, prepared, signals));
     Ok((serving, opened))
 }
@@ -274,14 +277,19 @@ fn renewal(
 }
 
 /// Waits until the stopped node has released the data directory. A read or a transfer may use it a
-/// little longer. After the timeout, the next start reports the process that holds it.
-pub(super) async fn released(data_dir: &Path) {
+/// little longer.
+pub(super) async fn released(data_dir: &Path) -> Result<(), ServerError> {
     let deadline = tokio::time::Instant::now() + RELEASED_WITHIN;
-    while let Err(LockError::Held { .. }) = lock::take(&OsStorage, data_dir)
-        && tokio::time::Instant::now() < deadline
-    {
+    while let Err(LockError::Held { .. }) = lock::take(&OsStorage, data_dir) {
+        if tokio::time::Instant::now() >= deadline {
+            return Err(ServerError::StillInUse {
+                path: data_dir.to_owned(),
+                seconds: RELEASED_WITHIN.as_secs(),
+            });
+        }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    Ok(())
 }
 
 /// The address of HTTP in the catalogue. It is empty without that front-end.

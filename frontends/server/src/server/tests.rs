@@ -15,7 +15,8 @@ use tokio::time::timeout;
 
 use crate::session::Login;
 use crate::{
-    Builder, ChannelAppend, FrontEnd, Host, Later, NewRecord, Phase, Ports, Server, ServerError, SessionError,
+    Builder, ChannelAppend, Code, Coded as _, FrontEnd, Host, Later, NewRecord, Phase, Ports, Server,
+    ServerError, SessionError,
 };
 
 fn builder(data_dir: &Path) -> Builder {
@@ -109,7 +110,7 @@ async fn a_dropped_handle_stops_the_node_cleanly() {
     drop(server);
 
     timeout(TIMEOUT, phase.wait_for(|phase| matches!(phase, Phase::Stopped))).await.unwrap().unwrap();
-    super::start::released(&dir.path().join("data")).await;
+    super::start::released(&dir.path().join("data")).await.unwrap();
     check_record(dir.path()).await;
 }
 
@@ -229,4 +230,51 @@ async fn a_stop_during_the_start_leaves_no_node_behind() {
     server.stop().await.unwrap();
 
     check_record(dir.path()).await;
+}
+
+/// Regression: the stop returned `Ok`, although the node had never run.
+#[tokio::test]
+async fn a_stop_does_not_hide_that_the_start_has_failed() {
+    let dir = tempfile::tempdir().unwrap();
+    let failing = scripted(|_| Err(io::Error::other("no certificate")));
+    let server = builder(dir.path()).front_end(failing).spawn().unwrap();
+
+    let error = server.stop().await.unwrap_err();
+
+    assert!(matches!(error, ServerError::FrontEnd { .. }), "{error}");
+}
+
+/// Regression: the stop returned `Ok`, although the front-end had not answered its last requests.
+#[tokio::test]
+async fn a_stop_reports_a_front_end_that_panics_in_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let front_end = scripted(|host| {
+        Ok(Box::pin(async move {
+            host.finishing().await;
+            panic!("the test lets this front-end panic");
+        }))
+    });
+    let server = start_with_record(builder(dir.path()).front_end(front_end)).await;
+
+    let error = server.stop().await.unwrap_err();
+
+    assert_eq!(error.code(), Some(Code::new(2753)), "{error}");
+    check_record(dir.path()).await;
+}
+
+/// Regression: the stop returned `Ok`, and the next start found the directory in use.
+#[tokio::test]
+async fn a_stop_reports_a_session_that_still_holds_the_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut server = start_with_record(builder(dir.path())).await;
+    let session = server.session().await.unwrap();
+    server.begin_stop();
+    server.ended().await.unwrap();
+
+    tokio::time::pause();
+    let error = server.stop().await.unwrap_err();
+    tokio::time::resume();
+
+    assert!(matches!(error, ServerError::StillInUse { .. }), "{error}");
+    drop(session);
 }

@@ -2,15 +2,15 @@
 
 use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorReply, Retry};
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::Coded;
 
 use super::{Revocation, ShareInUse};
 
 /// Why a login or a call has failed. Each text begins with a code that has a page in `docs/errors`.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub enum SessionError {
     /// The broker has refused the call, or could not complete it. The reply says whether to retry.
-    #[error("{}", .0.message)]
+    #[error(transparent)]
     Broker(ErrorReply),
     /// The client has not logged in.
     #[error(
@@ -61,12 +61,6 @@ pub enum SessionError {
 }
 
 impl SessionError {
-    /// The code of the error, such as E2251.
-    #[must_use]
-    pub fn code(&self) -> Option<Code> {
-        Code::of(self)
-    }
-
     /// Whether the call may have taken effect. Repeat an append then only with an idempotency key.
     #[must_use]
     pub fn may_have_committed(&self) -> bool {

@@ -17,7 +17,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_messages::protocol::{Answer, AnswerFrame, ErrorCode, ErrorReply, Request, Retry};
+use tidelog_messages::protocol::{
+    Answer, AnswerFrame, ErrorCode, ErrorReply, Request, Retry, UnexpectedAnswer,
+};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, ProducerId};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
@@ -356,8 +358,12 @@ impl Task {
                 true => return,
                 false => {
                     oldest_uncertain(&mut self.flights);
-                    let (node, what, outcome) = (link.node, "Produce".to_owned(), Outcome::Unknown);
-                    Setback::Final(ClientError::UnexpectedAnswer { node, what, outcome })
+                    let unexpected = UnexpectedAnswer {
+                        node: Some(link.node),
+                        what: "Produce",
+                        outcome: Outcome::Unknown,
+                    };
+                    Setback::Final(ClientError::UnexpectedAnswer(unexpected))
                 }
             },
             Ok(Ok(AnswerFrame { answer: Err(reply), .. })) => {

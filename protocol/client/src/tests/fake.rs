@@ -16,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use tidelog_messages::protocol::*;
 use tidelog_tls::{Authority, Credentials, PemFile, PemPair, Protocol, server_config};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits};
+use tidelog_wire::codes::{Code, ErrorText};
 use tidelog_wire::ids::*;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -262,7 +263,7 @@ fn plain(answer: Result<Answer, ErrorReply>) -> Option<Answers> {
 }
 
 pub(crate) fn refusal(code: ErrorCode, retry: Retry) -> ErrorReply {
-    let message = format!("E2199 {code:?}");
+    let message = ErrorText::with_code(Code::new(2199), &format!("{code:?}"));
     ErrorReply::new(code, &message, retry)
 }
 

@@ -1,8 +1,10 @@
 //! Errors of the decoder.
 
+use tidelog_wire::codes::Coded;
+
 /// Why a received frame is not a valid message. Close the connection: the client cannot match an
 /// answer with its request.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum DecodeError {
     /// The length prefix is negative or above the limit. Nothing was allocated.

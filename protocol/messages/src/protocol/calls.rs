@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use tidelog_wire::codes::{Code, Coded};
 use tidelog_wire::ids::{LogId, NodeId};
 
 use super::{Answer, ErrorCode, ErrorReply, Outcome, Request, Retry};
@@ -36,12 +37,15 @@ pub trait Cluster: Debug + Send + Sync {
 }
 
 /// Why the request of a client has failed, after all retries.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error("{message}")]
+#[code(code)]
 pub struct RequestError {
     /// The cause, for programs.
     pub kind: RequestErrorKind,
-    /// The cause, for people. It begins with an error code.
+    /// The code that `message` begins with.
+    pub code: Option<Code>,
+    /// The cause, for people.
     pub message: String,
     /// The error of the node that has ended the request, if there is one.
     pub reply: Option<ErrorReply>,
@@ -91,14 +95,19 @@ impl From<ErrorReply> for RequestError {
             Retry::Here { .. } | Retry::Leader => RequestErrorKind::Unavailable,
             Retry::MayHaveCommitted => RequestErrorKind::MayHaveCommitted,
         };
-        Self { kind, message: reply.message.clone(), reply: Some(reply) }
+        Self { kind, code: reply.number, message: reply.message.clone(), reply: Some(reply) }
     }
 }
 
 /// A node has sent an answer that does not belong to the request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", unexpected_answer(None, what))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
+#[error(
+    "E3118 {} sent an unexpected answer to {what}; use matching releases for client and nodes",
+    node.map_or_else(|| "a node".to_owned(), |node| format!("node {node}"))
+)]
 pub struct UnexpectedAnswer {
+    /// The caller of a [`Cluster`] does not know the node.
+    pub node: Option<NodeId>,
     /// The name of the request.
     pub what: &'static str,
     /// Whether the request took effect.
@@ -118,13 +127,6 @@ impl From<UnexpectedAnswer> for RequestError {
         // No node has refused the request, so there is no reply.
         Self { reply: None, ..ErrorReply::from(error).into() }
     }
-}
-
-/// The message for an answer that does not belong to the request `what`. The caller of a [`Cluster`] knows no `node`.
-#[must_use]
-pub fn unexpected_answer(node: Option<NodeId>, what: &str) -> String {
-    let node = node.map_or_else(|| "a node".to_owned(), |node| format!("node {node}"));
-    format!("E3118 {node} sent an unexpected answer to {what}; use matching releases for client and nodes")
 }
 
 /// The `message` of a failed step, for the error of an operation whose other steps may have changed something.

@@ -1,7 +1,9 @@
 //! Errors of the native protocol's encoding, each with its own code.
 
+use tidelog_wire::codes::Coded;
+
 /// Why received bytes break the protocol, or why a message cannot be encoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ProtocolError {
     /// A length exceeds its limit. The stream cannot continue.

@@ -3,14 +3,15 @@
 use std::fmt::Display;
 
 use bincode::{Decode, Encode};
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, Coded};
 use tidelog_wire::ids::{Generation, NodeId, Offset};
 
 use crate::enum_table::enum_table;
 
 /// The error of a failed request.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error, Coded)]
 #[error("{message}")]
+#[code(number)]
 pub struct ErrorReply {
     /// The cause, for programs.
     pub code: ErrorCode,
@@ -25,8 +26,8 @@ pub struct ErrorReply {
 impl ErrorReply {
     /// The reply with the message and the number of `error`.
     #[must_use]
-    pub fn new(code: ErrorCode, error: &dyn Display, retry: Retry) -> Self {
-        Self { code, message: error.to_string(), retry, number: Code::of(error) }
+    pub fn new(code: ErrorCode, error: &(impl Coded + Display), retry: Retry) -> Self {
+        Self { code, message: error.to_string(), retry, number: error.code() }
     }
 
     /// The leader that should get the request instead, if known.

@@ -7,7 +7,7 @@ use std::fmt::Display;
 
 use bincode::{Decode, Encode};
 use serde::Serialize;
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, Coded};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
 
@@ -215,10 +215,10 @@ pub struct MirrorProblem {
 }
 
 impl MirrorProblem {
-    /// The problem of an error whose text begins with its code.
+    /// The problem of an error.
     #[must_use]
-    pub fn of(error: impl Display) -> Self {
-        let code = Code::of(&error);
+    pub fn of(error: impl Coded + Display) -> Self {
+        let code = error.code();
         let text = error.to_string();
         let message = code.map_or(text.as_str(), |code| code.rest_of(&text));
         Self { code, message: message.to_owned() }
@@ -228,6 +228,12 @@ impl MirrorProblem {
 /// JSON has an empty text for a problem without a code.
 fn text_or_empty<S: serde::Serializer>(code: &Option<Code>, serializer: S) -> Result<S::Ok, S::Error> {
     code.map(String::from).unwrap_or_default().serialize(serializer)
+}
+
+impl Coded for MirrorProblem {
+    fn code(&self) -> Option<Code> {
+        self.code
+    }
 }
 
 impl Display for MirrorProblem {

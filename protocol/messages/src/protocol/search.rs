@@ -9,7 +9,7 @@ mod token;
 use std::ops::Range;
 
 use bincode::{Decode, Encode};
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, ErrorText};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::records::Record;
@@ -237,7 +237,7 @@ pub struct UnavailablePartitions {
     /// Ascending.
     pub partitions: Vec<Partition>,
     /// The error of one of them.
-    pub reason: String,
+    pub reason: ErrorText,
 }
 
 /// Records that a search could not examine: they are removed or damaged, or their schema does not decode them.
@@ -318,10 +318,7 @@ pub enum Decoded {
         json: String,
     },
     /// Only the raw bytes are known.
-    Failed {
-        /// The reason, which starts with an error code.
-        message: String,
-    },
+    Failed(ErrorText),
 }
 
 impl Decoded {
@@ -330,7 +327,7 @@ impl Decoded {
     pub const fn size(&self) -> usize {
         match self {
             Self::Json { schema, json } => schema.len() + json.len(),
-            Self::Failed { message } => message.len(),
+            Self::Failed(ErrorText { message, .. }) => message.len(),
         }
     }
 }

@@ -21,11 +21,18 @@ mod transactions;
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
 use samples::cluster;
+use tidelog_wire::codes::{Code, ErrorText};
 use tidelog_wire::ids::*;
 
 use super::*;
 
 const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
+
+/// An error whose message is only its code.
+fn only_code(number: u16) -> ErrorText {
+    let code = Code::new(number);
+    ErrorText { code: Some(code), message: code.to_string() }
+}
 
 #[test]
 fn a_group_is_settled_when_it_has_exactly_the_wanted_members() {
@@ -176,7 +183,7 @@ fn all_refusals() -> BytesMut {
     let retries = [Retry::Never, Retry::Here { after_ms: 20 }, Retry::Leader, Retry::MayHaveCommitted];
     let mut out = BytesMut::new();
     for (number, (code, retry)) in (1..).zip(codes.into_iter().zip(retries.into_iter().cycle())) {
-        let reply = ErrorReply::new(code, &"", retry);
+        let reply = ErrorReply::new(code, &ErrorText::plain(""), retry);
         encode_answer(number, &Err(reply), 0, &mut out).unwrap();
     }
     out

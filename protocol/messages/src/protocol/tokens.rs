@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bincode::{Decode, Encode};
+use tidelog_wire::codes::{Coded, ErrorText};
 
 /// The text of a token. Its debug output omits it.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
@@ -26,13 +27,13 @@ pub struct TokenLogin {
     pub valid_ms: u64,
 }
 
-/// Why a token gives no login. Each text begins with an error code, and never contains the token.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+/// Why a token gives no login. No text contains the token.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error, Coded)]
 pub enum TokenError {
     /// A retry with this token does not help.
-    #[error("{0}")]
-    Refused(String),
+    #[error(transparent)]
+    Refused(ErrorText),
     /// The node lacks the provider's keys or its own users. The token may be good.
-    #[error("{0}")]
-    Undecided(String),
+    #[error(transparent)]
+    Undecided(ErrorText),
 }

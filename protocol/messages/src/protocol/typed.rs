@@ -67,6 +67,22 @@ impl<T> TypedRequest<T> {
         (self.content)(answer)
     }
 
+    /// As [`TypedRequest::call`], for a sender that takes no payload.
+    ///
+    /// # Errors
+    /// That of `send`, or [`UnexpectedAnswer`].
+    ///
+    /// # Panics
+    /// If the request has a payload, which would be lost.
+    pub async fn call_without_payload<E, F>(self, send: impl FnOnce(Request) -> F) -> Result<T, E>
+    where
+        E: From<UnexpectedAnswer>,
+        F: Future<Output = Result<Answer, E>>,
+    {
+        assert!(self.payload.is_empty(), "this sender cannot take the payload of {}", self.request.name());
+        self.call(|request, _| send(request)).await
+    }
+
     /// Passes the request and its payload to `send`, and returns the content of the answer.
     ///
     /// # Errors
@@ -77,7 +93,8 @@ impl<T> TypedRequest<T> {
         F: Future<Output = Result<Answer, E>>,
     {
         let Self { request, payload, content } = self;
-        let unexpected = UnexpectedAnswer { what: request.name(), outcome: Outcome::unanswered(&request) };
+        let unexpected =
+            UnexpectedAnswer { node: None, what: request.name(), outcome: Outcome::unanswered(&request) };
         let answer = send(request, payload).await?;
         Ok(content(answer).ok_or(unexpected)?)
     }

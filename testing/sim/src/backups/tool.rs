@@ -123,7 +123,7 @@ impl Tool {
         }
         let kind =
             if is_uncertain { RequestErrorKind::MayHaveCommitted } else { RequestErrorKind::Unavailable };
-        Err(RequestError { kind, message: format!("{}: {last}", request.name()), reply: None })
+        Err(RequestError { kind, code: None, message: format!("{}: {last}", request.name()), reply: None })
     }
 
     /// Sends a request, which arrives even if nobody waits for it. `None` if the node is down.

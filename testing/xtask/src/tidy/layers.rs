@@ -13,7 +13,8 @@ struct Crate {
 }
 
 const CRATES: &[Crate] = &[
-    Crate { name: "wire", folder: "engine/records", uses: "" },
+    Crate { name: "derive", folder: "engine/derive", uses: "" },
+    Crate { name: "wire", folder: "engine/records", uses: "derive" },
     Crate { name: "engine", folder: "engine/log", uses: "wire" },
     Crate { name: "archive", folder: "engine/archive", uses: "engine wire" },
     Crate { name: "messages", folder: "protocol/messages", uses: "wire" },
@@ -27,8 +28,8 @@ const CRATES: &[Crate] = &[
         folder: "consensus/node",
         uses: "archive consensus engine messages state tls wire",
     },
-    Crate { name: "schemas", folder: "broker/schemas", uses: "" },
-    Crate { name: "oidc", folder: "broker/oidc", uses: "" },
+    Crate { name: "schemas", folder: "broker/schemas", uses: "wire" },
+    Crate { name: "oidc", folder: "broker/oidc", uses: "wire" },
     Crate {
         name: "broker",
         folder: "broker/core",

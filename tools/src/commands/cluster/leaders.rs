@@ -42,7 +42,7 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
         (true, None) => "the node leads no group".to_owned(),
     };
     // A failure says why the remaining transfers were not made.
-    let json = failed.as_ref().map_or(json!({}), |error| json!(Failure::new(error, error.outcome())));
+    let json = failed.as_ref().map_or(json!({}), |error| json!(Failure::of_part(error, error.outcome())));
     output.show(&text, &with(json, "groups", transferred));
     failed.map_or(Ok(()), |error| Err(error.into()))
 }

@@ -7,6 +7,7 @@ use tidelog_client::{Client, Record};
 use tidelog_messages::protocol::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchStart,
 };
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Offset;
 use tokio::sync::mpsc;
 
@@ -56,20 +57,21 @@ async fn decode(client: &Client, uncommitted: bool, chunk: &mut Chunk) -> bool {
         let page = match client.search(&mut search).await {
             Ok(page) if page.has_schemas => page,
             Ok(_) => return false,
-            Err(error) => break error.to_string(),
+            Err(error) => break ErrorText::of(&error),
         };
         next = page.position.offsets().next().map_or(next, |(_, next)| next);
         for FoundRecord { record, key, value, .. } in page.records {
             chunk.decoded.insert(record.offset, Decodings { key, value });
         }
         if next > last || page.left == 0 {
-            break page
-                .unavailable
-                .map_or_else(|| "the nodes can no longer read it".to_owned(), |missing| missing.reason);
+            break page.unavailable.map_or_else(
+                || ErrorText::plain("the nodes can no longer read it"),
+                |missing| missing.reason,
+            );
         }
     };
     for offset in named {
-        let failed = || Decodings { key: None, value: Some(Decoded::Failed { message: message.clone() }) };
+        let failed = || Decodings { key: None, value: Some(Decoded::Failed(message.clone())) };
         chunk.decoded.entry(offset).or_insert_with(failed);
     }
     true

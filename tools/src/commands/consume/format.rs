@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 use tidelog_messages::protocol::Decoded;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Partition;
 use tidelog_wire::records::{Record, RecordHeader};
 
@@ -25,7 +26,7 @@ impl Decodings {
     /// Reports the first value of this process that cannot be decoded. A registry that is down affects all of them.
     pub(super) fn warn_once(&self) {
         static WARNED: Once = Once::new();
-        if let Some(Decoded::Failed { message }) = &self.value {
+        if let Some(Decoded::Failed(ErrorText { message, .. })) = &self.value {
             WARNED.call_once(|| {
                 warn(&format!("some values are printed raw; --json has each reason. The first: {message}"));
             });
@@ -40,7 +41,9 @@ impl Decodings {
                 Some(Decoded::Json { schema, json }) => {
                     write!(out, r#","{part}_schema":{},"{part}_decoded":{json}"#, to_json(schema))?;
                 }
-                Some(Decoded::Failed { message }) => write!(out, r#","{part}_error":{}"#, to_json(message))?,
+                Some(Decoded::Failed(ErrorText { message, .. })) => {
+                    write!(out, r#","{part}_error":{}"#, to_json(message))?
+                }
                 None => {}
             }
         }
@@ -76,7 +79,7 @@ impl Format {
     ) -> io::Result<()> {
         let value = match &decoded.value {
             Some(Decoded::Json { json, .. }) => json.as_bytes(),
-            Some(Decoded::Failed { .. }) | None => record.value.as_deref().unwrap_or_default(),
+            Some(Decoded::Failed(_)) | None => record.value.as_deref().unwrap_or_default(),
         };
         match self {
             Self::Values => out.extend_from_slice(value),

@@ -95,6 +95,8 @@ impl Answer for Summary {
 mod tests {
     use tidelog_client::Outcome;
 
+    use tidelog_wire::codes::ErrorText;
+
     use super::*;
 
     #[test]
@@ -110,7 +112,7 @@ mod tests {
 
     #[test]
     fn without_acknowledged_records_there_are_no_offsets_but_a_reason() {
-        let failure = Failure::new(&"no node answers", Outcome::NotCommitted);
+        let failure = Failure::of_part(&ErrorText::plain("no node answers"), Outcome::NotCommitted);
         let summary = Summary { failure: Some(failure), ..Summary::default() };
         let json = serde_json::to_value(summary).unwrap();
         assert_eq!(json.get("first_offset"), Some(&serde_json::Value::Null));
@@ -122,7 +124,7 @@ mod tests {
     /// stored the records of the other partitions twice.
     #[test]
     fn a_failure_after_some_records_warns_of_duplicates() {
-        let failure = Failure::new(&"no leader", Outcome::NotCommitted);
+        let failure = Failure::of_part(&ErrorText::plain("no leader"), Outcome::NotCommitted);
         let mut summary = Summary { failure: Some(failure), ..Summary::default() };
         assert!(!summary.text().contains("twice"));
         summary.acknowledged(Partition(0), Offset(0), 1);

@@ -17,7 +17,7 @@ use tidelog_state::groups::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGro
 use tidelog_state::machine::{COORDINATOR_BYTES_MAX, Catalogue};
 use tidelog_state::transactions::{PARTS_MAX, TransactionState};
 use tidelog_wire::certificates::CertificatePurpose;
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -214,7 +214,7 @@ fn replica(
         peer.replica == status.replica || peer.caught_up || peer.matched >= status.committed
     };
     let halted = status.halted.clone().or_else(|| handle.retried_failure(status));
-    let halted = halted.map(|reason| reason.to_string()).or_else(|| Some(hangs?.to_string()));
+    let halted = halted.as_ref().map(ErrorText::of).or_else(|| hangs.as_ref().map(ErrorText::of));
     ReplicaReport {
         group: status.group,
         replica: status.replica,
@@ -222,8 +222,8 @@ fn replica(
         term: status.term,
         voters: nodes(&|peer| !peer.learner),
         in_sync: nodes(&|peer| is_heard(peer) && has_all(peer)),
-        halt_code: halted.as_ref().and_then(|reason| Code::of(reason)),
-        halted,
+        halt_code: halted.as_ref().and_then(|reason| reason.code),
+        halted: halted.map(|reason| reason.message),
         lost_state: status.halted.as_ref().is_some_and(HaltReason::lost_state),
         is_empty: handle.is_empty_replica(status),
     }

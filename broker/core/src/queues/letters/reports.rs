@@ -22,6 +22,10 @@ const CONTEXT: &[u8] = b"failure report";
 pub(in crate::queues) fn stored(node: &NodeHandle, log: LogId, report: FailureReport) -> FailureReport {
     let report = report.shortened();
     let key = match node.keyring().append_key(log) {
+        // Only this module may store the marker.
+        Ok(None) if report.message == ENCRYPTED => {
+            return FailureReport { message: ENCRYPTED.escape_debug().to_string(), ..report };
+        }
         Ok(None) => return report,
         Ok(Some(append)) => Some(append.key),
         // A start or a full disk has left the key file unsynced. The catalogue keeps the key as long as the queue.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::seeded;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{Answer, ErrorCode, Isolation, QueueRequest, Request, Retry};
+use tidelog_messages::protocol::{ErrorCode, Isolation, Retry, typed};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
@@ -259,26 +259,18 @@ impl<'a> Origin<'a> {
         let Some((batch, copied)) = self.batch(dead, &target, stamp).await? else { return Ok(abandoned) };
         let (frees_space, exceeds_limit) =
             (self.is_awaited, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
-        let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
+        let request = typed::write_letters(log, frees_space, exceeds_limit, batch);
+        let cluster = Arc::clone(&self.queues.shared.cluster);
+        let sending = async move { request.call(|request, batch| cluster.call(request, batch)).await };
         if seeded!(FinishWithoutLetter) {
-            let cluster = Arc::clone(&self.queues.shared.cluster);
-            self.queues
-                .context
-                .effects()
-                .executor
-                .spawn(Box::pin(async move { drop(cluster.call(request, batch).await) }));
+            self.queues.context.effects().executor.spawn(Box::pin(async move { drop(sending.await) }));
             return Ok(Step::stored(&outbox, Offset::ZERO, dead, copied));
         }
-        let sent = self.queues.shared.cluster.call(request, batch).await;
-        let error = match sent {
-            Ok(Answer::Produced { base_offset, duplicate, .. }) => {
+        let error = match sending.await {
+            Ok((base_offset, duplicate)) => {
                 let copied =
                     if duplicate { self.stored_copies(log, base_offset, copied).await? } else { copied };
                 return Ok(Step::stored(&outbox, base_offset, dead, copied));
-            }
-            Ok(_) => {
-                return Err("the leader of the dead-letter channel has sent another answer: report this bug"
-                    .to_owned());
             }
             Err(error) => error,
         };

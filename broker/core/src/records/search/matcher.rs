@@ -5,11 +5,13 @@
 
 use memchr::memmem::Finder;
 use tidelog_messages::protocol::{BrowsedRecord, Decoded, Excerpt, FoundRecord, RecordFilter};
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, KIB, MIB};
 use tidelog_wire::records::BorrowedRecord;
 
+use super::error::SearchError;
 use crate::error::{BrokerError, invalid_request};
 use crate::records::schemas::{Decoder, RecordPart};
 
@@ -37,7 +39,7 @@ pub(super) enum Match {
     Yes,
     No,
     /// Its bytes do not, and its schema has failed for this reason.
-    Unknown(String),
+    Unknown(ErrorText),
 }
 
 pub(super) struct Matcher {
@@ -75,7 +77,7 @@ impl Matcher {
         {
             match decode(decoder, RecordPart::Key, record).await {
                 Some(Decoded::Json { json, .. }) if is_key(&json, key) => {}
-                Some(Decoded::Failed { message }) => by_key = Match::Unknown(message),
+                Some(Decoded::Failed(reason)) => by_key = Match::Unknown(reason),
                 Some(Decoded::Json { .. }) | None => return Match::No,
             }
         }
@@ -87,7 +89,7 @@ impl Matcher {
         for part in [RecordPart::Value, RecordPart::Key] {
             match decode(decoder, part, record).await {
                 Some(Decoded::Json { json, .. }) if text.find(json.as_bytes()).is_some() => return by_key,
-                Some(Decoded::Failed { message }) => by_text = Match::Unknown(message),
+                Some(Decoded::Failed(reason)) => by_text = Match::Unknown(reason),
                 Some(Decoded::Json { .. }) | None => {}
             }
         }
@@ -105,13 +107,11 @@ impl Matcher {
         let mut found = FoundRecord { partition, record: copied, key: None, value: None };
         let mut left = bytes_max.min(BATCH_BYTES_CAP.saturating_sub(found.size()));
         let mut limited = |decoded: Decoded| match &decoded {
-            Decoded::Json { schema, json } if json.len() > left => Decoded::Failed {
-                message: format!(
-                    "E2178 the JSON ({schema}) has {} bytes, and this answer has room for {left}: read the record over HTTP",
-                    json.len()
-                ),
-            },
-            Decoded::Json { .. } | Decoded::Failed { .. } => {
+            Decoded::Json { schema, json } if json.len() > left => {
+                let error = SearchError::JsonTooLarge { schema: schema.clone(), bytes: json.len(), left };
+                Decoded::Failed(ErrorText::of(&error))
+            }
+            Decoded::Json { .. } | Decoded::Failed(_) => {
                 left = left.saturating_sub(decoded.size());
                 decoded
             }

@@ -13,10 +13,12 @@ use tidelog_messages::protocol::{
     LogBounds, NextTime, Remainder, Scan, ScanItem, Scanned, Search, SearchPage, SearchPosition, SearchStart,
     UnavailablePartitions,
 };
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{LogId, NodeId, Offset, Partition};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::limits::MIB;
 
+use super::error::SearchError;
 use super::scan::PAGE_BYTES_MAX;
 use crate::error::BrokerError;
 
@@ -26,8 +28,6 @@ const PARALLEL_SCANS: usize = 4;
 const WAITING_BYTES_MAX: usize = 6 * MIB;
 /// Most gaps of a page.
 const GAPS_MAX: usize = 100;
-const NO_ANSWER: &str = "E2177 no leader has served these partitions, so the search has not passed their records: \
-    see `tidelog health`, and then continue the search";
 
 /// A partition with a leader.
 struct Source {
@@ -83,7 +83,7 @@ pub(super) struct Merge<'a> {
     waiting_bytes: usize,
     is_full: bool,
     unavailable: Vec<Partition>,
-    reason: Option<String>,
+    reason: Option<ErrorText>,
 }
 
 impl<'a> Merge<'a> {
@@ -143,7 +143,7 @@ impl<'a> Merge<'a> {
             let log = LogId { generation: search.generation, partition };
             let error =
                 BrokerError::OffsetOutOfRange { log, asked: end, start: bounds.start, end: bounds.end };
-            self.reason.get_or_insert_with(|| error.to_string());
+            self.reason.get_or_insert_with(|| ErrorText::of(&error));
             self.unavailable.push(partition);
             return None;
         }
@@ -189,7 +189,7 @@ impl<'a> Merge<'a> {
     }
 
     /// Takes the results of scans, and moves items to the page until the next one is unknown.
-    pub(super) fn add(&mut self, results: Vec<(Partition, Result<Scanned, String>)>) {
+    pub(super) fn add(&mut self, results: Vec<(Partition, Result<Scanned, ErrorText>)>) {
         for (partition, result) in results {
             let Some(Some(source)) = self.sources.get_mut(index(partition)) else { continue };
             self.order.remove(&(source.rank(self.search.backward), partition));
@@ -263,7 +263,7 @@ impl<'a> Merge<'a> {
             }
         }
         partitions.sort_unstable();
-        let reason = reason.unwrap_or_else(|| NO_ANSWER.to_owned());
+        let reason = reason.unwrap_or_else(|| ErrorText::of(&SearchError::NoAnswer));
         page.unavailable = (!partitions.is_empty()).then_some(UnavailablePartitions { partitions, reason });
         page
     }

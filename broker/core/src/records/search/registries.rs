@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use tidelog_messages::protocol::{Decoded, RecordFilter, Search, SearchPosition, typed};
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::NodeId;
 
+use super::error::SearchError;
 use crate::records::Records;
 use crate::records::schemas::{Decoder, RecordPart};
 
@@ -69,12 +71,8 @@ impl Decoder for NoRegistry {
         header: Option<&'a [u8]>,
     ) -> BoxFuture<'a, Option<Decoded>> {
         let id = bytes.strip_prefix(&[0]).and_then(<[u8]>::first_chunk).map(|id| i32::from_be_bytes(*id));
-        let failed = (header.is_some() || id > Some(0)).then(|| Decoded::Failed {
-            message: format!(
-                "E2198 the record names a schema, but node {} has no registry: set `schemas.registry` on every node",
-                self.0
-            ),
-        });
+        let failed = (header.is_some() || id > Some(0))
+            .then(|| Decoded::Failed(ErrorText::of(&SearchError::NoRegistry { node: self.0 })));
         Box::pin(std::future::ready(failed))
     }
 }

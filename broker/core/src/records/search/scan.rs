@@ -17,12 +17,13 @@ use bytes::Bytes;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{Isolation, Scan, ScanItem, Scanned, SearchGap};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::limits::{KIB, MIB};
 use tidelog_wire::records::{BorrowedRecord, Records as BatchRecords, RecordsError};
 
+use super::error::SearchError;
 use super::matcher::{self, Match, Matcher};
 use crate::effects::{Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
@@ -45,8 +46,6 @@ const TIME_MAX: Duration = Duration::from_millis(250);
 /// Most records of a batch that one scan examines, and how many between two looks at the clock.
 const BATCH_RECORDS_MAX: usize = 1 << 16;
 const CLOCK_EVERY: usize = 32;
-const REMOVED: &str = "E2179 retention or a trim has removed these records before the search reached them: \
-    only a backup can still have them";
 
 impl Records<'_> {
     /// Examines at least one offset, or fails. It ends before offsets that it cannot read, and the next scan reports them.
@@ -182,10 +181,10 @@ impl Scanner {
     }
 
     /// Gaps with the same error code and no match between them become one.
-    fn push_gap(&mut self, offsets: &Range<Offset>, reason: String) {
+    fn push_gap(&mut self, offsets: &Range<Offset>, error: ErrorText) {
         let (start, end) = (offsets.start.max(self.found.rest.start), offsets.end.min(self.found.rest.end));
         let count = end.get().saturating_sub(start.get());
-        let code = Code::of(&reason);
+        let ErrorText { code, message: reason } = error;
         match self.found.items.last_mut() {
             Some(ScanItem::Gap(last)) if last.code == code => {
                 (last.start, last.end, last.count) =
@@ -203,14 +202,14 @@ impl Scanner {
     fn skip(&mut self, from: Offset, error: BrokerError) -> Result<(), BrokerError> {
         let (lost, reason) = match &error {
             BrokerError::OffsetOutOfRange { start, .. } if from < *start => {
-                (Offset::ZERO..*start, REMOVED.to_owned())
+                (Offset::ZERO..*start, ErrorText::of(&SearchError::Removed))
             }
             // Damage behind `from` can hide the outcome of a transaction. The offsets before it are then unread too.
             BrokerError::DamagedRange { start, end, .. }
             | BrokerError::UnreadableRange { start, end, .. }
                 if self.scan.skips_damage && from < *end =>
             {
-                (from.min(*start)..*end, error.to_string())
+                (from.min(*start)..*end, ErrorText::of(&error))
             }
             _ => return Err(error),
         };
@@ -245,7 +244,7 @@ impl Scanner {
                 if !self.scan.skips_damage {
                     return Err(error);
                 }
-                self.push_gap(&(first..after), error.to_string());
+                self.push_gap(&(first..after), ErrorText::of(&error));
             }
             if self.is_over() {
                 return Ok(());

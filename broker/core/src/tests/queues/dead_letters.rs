@@ -68,6 +68,25 @@ async fn a_letter_has_the_report_of_its_worker_also_after_a_failover() {
     assert_eq!((listed[0].letter, &listed[0].report), (Some((letters, Offset(0))), &Some(report)));
 }
 
+/// Regression: the queue took such a report for an encrypted one, and the letter said that the node had no key.
+#[tokio::test]
+async fn a_report_whose_message_is_the_marker_of_encrypted_reports_is_kept() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(1).await;
+    jobs.take(&worker(1), 1).await;
+    let report = FailureReport {
+        message: "\0encrypted".to_owned(),
+        exit_code: None,
+        output: "no such user".to_owned(),
+    };
+    let reject = vec![Acknowledgement { first: Offset(0), last: Offset(0), kind: Reject }];
+    jobs.broker.queues().acknowledge(NAME, &worker(1), jobs.log, reject, Some(report)).await.unwrap();
+
+    jobs.until(|info| info.dead_letters == 1).await;
+    let listed = jobs.broker.queues().dead_letters(NAME, jobs.log, Offset(0), 9, true).await.unwrap();
+    assert_eq!(listed[0].report.as_ref().unwrap().output, "no such user");
+}
+
 #[tokio::test]
 async fn each_dead_letter_is_retried_or_discarded_once() {
     let jobs = Jobs::start(&[]).await;

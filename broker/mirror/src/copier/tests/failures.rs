@@ -94,7 +94,7 @@ async fn a_deleted_or_shorter_topic_and_another_cluster_halt_but_a_hidden_topic_
     fixture.halts("shorter", "E2521", 2).await;
     let hidden = fixture.log("hidden", 0);
     assert_eq!(fixture.marks(hidden).halt, None);
-    assert!(fixture.progress(hidden).error.unwrap().contains("TOPIC_AUTHORIZATION_FAILED"));
+    assert!(fixture.progress(hidden).error.unwrap().message.contains("TOPIC_AUTHORIZATION_FAILED"));
 
     fixture.unnoticed(|script| script.cluster_id = "second".to_owned()).await;
     fixture.halts("hidden", "`second`", 2).await;
@@ -112,7 +112,7 @@ async fn a_copy_continues_after_a_refused_login_a_new_leader_a_high_epoch_and_a_
     let written_at = fixture.mirrors.broker.time();
     fixture
         .until("the error", || {
-            fixture.progress(log).error.is_some_and(|error| error.contains("wrong password"))
+            fixture.progress(log).error.is_some_and(|error| error.message.contains("wrong password"))
         })
         .await;
     assert!(fixture.progress(log).complete_at <= Some(written_at));

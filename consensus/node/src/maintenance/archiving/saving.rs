@@ -37,7 +37,7 @@ use tidelog_state::cluster::events::{Topic, quoted};
 use tidelog_state::command::Command;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::logs::LogCommand;
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tokio::sync::watch;
 
@@ -54,10 +54,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const STATES_MAX: u32 = 8;
 
 /// Why a step did not get further.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 enum Setback {
     /// The only one that a later attempt may overcome.
     #[error("{0}")]
+    #[code(none)]
     Waiting(String),
     #[error("E1255 the name `{name}` cannot be used for a backup: {why}; choose another one")]
     Name { name: String, why: &'static str },
@@ -160,7 +161,7 @@ impl Saving {
         }
         shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed {
             reason: error.to_string(),
-            code: Code::of(&error),
+            code: error.code(),
         }));
     }
 

@@ -23,6 +23,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tidelog_consensus::core::{GroupStatus, HaltReason, Input, Role};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::member_state::RECENT;
@@ -56,7 +57,7 @@ pub enum Confirmation {
 }
 
 /// Apply has not finished one step for as long as a confirmation is valid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
     "E1274 this node has applied nothing for {} s, so it acknowledges no records: check the disk of its data directory",
     .0.as_secs()

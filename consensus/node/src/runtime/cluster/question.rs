@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tidelog_consensus::transport::TransportError;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::groups::Opaque;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -25,7 +26,7 @@ use crate::mutex::locked;
 use crate::runtime::handle::NodeHandle;
 
 /// Why this node refuses a request of another node. The other node gets the text.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 pub(in crate::runtime) enum AskRefusal {
     /// This node has no running replicas.
     #[error("E1330 this node is starting or stopping: retry later, or use another node")]

@@ -21,6 +21,7 @@ use tidelog_state::cluster::{NodeRecord, UNBOUND};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_wire::codes::{Coded, ErrorText};
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use super::meta_requests::ForwardOutcome;
@@ -54,7 +55,7 @@ pub(crate) enum NextAction {
 }
 
 /// Why the catalogue does not list this start of the node yet. The node retries automatically.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(crate) enum NotRegistered {
     /// This node cannot reach the leader of the meta group.
     #[error(
@@ -67,6 +68,7 @@ pub(crate) enum NotRegistered {
     Refused { reason: String },
     /// The cluster has retired this data directory.
     #[error("{}", HaltReason::Retired)]
+    #[code(none)]
     Retired,
     /// A group needs the old directory of this node.
     #[error(
@@ -82,9 +84,9 @@ pub(crate) enum NotRegistered {
          missing, mount it and restart this node; otherwise start the other nodes"
     )]
     Unchecked,
-    /// The zone of the node is not declared. The text has the code and the next step.
-    #[error("{reason}")]
-    UndeclaredZone { reason: String },
+    /// The zone of the node is not declared.
+    #[error(transparent)]
+    UndeclaredZone { reason: ErrorText },
     /// The node's replica of the meta group has lost state, and there is no new one yet.
     #[error("E1132 replica {replica} of the meta group has lost state and is not replaced yet: {answer}")]
     NotReplaced { replica: ReplicaId, answer: String },
@@ -181,7 +183,7 @@ impl RegistrationStep {
                 "E1126 the data directory does not match the node's registration in the cluster: {why}"
             )),
             (_, Some(why @ Refusal::UndeclaredZone { .. }), _) => {
-                NextAction::NotYet(NotRegistered::UndeclaredZone { reason: why.to_string() })
+                NextAction::NotYet(NotRegistered::UndeclaredZone { reason: ErrorText::of(&why) })
             }
             (step, Some(refusal), _) => step.not_yet(refusal.to_string()),
         }

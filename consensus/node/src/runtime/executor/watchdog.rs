@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_engine::directory::Clock;
+use tidelog_wire::codes::Coded;
 
 use crate::mutex::locked;
 
@@ -53,7 +54,7 @@ pub enum Pace {
 }
 
 /// A thread or task that makes no progress.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error("E1277 the task `{task}` {cause}")]
 pub struct Stall {
     /// Its name.

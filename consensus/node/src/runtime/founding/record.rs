@@ -16,6 +16,7 @@ use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError};
 use tidelog_engine::replica::{CheckpointError, Engine};
 use tidelog_engine::storage::{is_gone, read_whole, replace_file};
 use tidelog_state::checkpoint::founded_checkpoint;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, Incarnation, ReplicaId};
@@ -42,7 +43,7 @@ encode_enum! {
 }
 
 /// Why a step of the founding is not durable. It can be repeated.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the message explains the fields")]
 pub enum FoundingError {
     /// The file cannot be read or written.

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tidelog_engine::seeded;
 use tidelog_state::groups::Opaque;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Incarnation, NodeId};
@@ -73,7 +74,7 @@ pub(in crate::runtime) enum FoundingAction {
 }
 
 /// Why a node with an empty directory has no replicas yet. It retries automatically.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum Waiting {
     /// Some hosts did not answer, and no other node has a cluster.

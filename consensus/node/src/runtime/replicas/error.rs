@@ -14,10 +14,11 @@ use tidelog_engine::log::LogError;
 use tidelog_engine::replica::CheckpointError;
 use tidelog_engine::seeded;
 use tidelog_state::machine::ApplyError;
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, RaftIndex, ReplicaId};
 
 /// Why an operation on a replica of this node failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 pub(crate) enum ReplicaError {
     /// Apply cannot restore or continue the group's state.
     #[error(transparent)]

@@ -34,6 +34,7 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::bytes_below;
 use tidelog_state::checkpoint::{CheckpointJob, EarlySync};
 use tidelog_state::machine::{ApplyError, Catalogue};
+use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::LogId;
 use tokio::sync::{oneshot, watch};
 
@@ -73,7 +74,7 @@ pub(in crate::runtime) enum CheckpointerInput {
 }
 
 /// The content of the disk is unknown, so the process must end.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 enum DiskUnknown {
     /// A sync of a segment or a write of a checkpoint failed.
     #[error(transparent)]

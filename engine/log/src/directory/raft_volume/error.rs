@@ -3,13 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use tidelog_wire::codes::Coded;
 use tidelog_wire::fields::MalformedField;
 use tidelog_wire::ids::BootEpoch;
 
 use crate::directory::error::OpenError;
 
 /// The raft log is not where it must be. Nothing was changed, and the raft log does not count as lost.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum VolumeError {
     /// The setting differs from what the data directory has recorded.

@@ -10,6 +10,7 @@ use tidelog_messages::protocol::{
     UnavailablePartitions,
 };
 use tidelog_operations::reset_offsets::ResetTo;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -102,7 +103,7 @@ fn unavailable(page: &SearchPage) -> Option<Problem> {
     } else {
         format!("{reason}. The records of partition {named} are missing.")
     };
-    Some(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &message))
+    Some(Problem::new(StatusCode::SERVICE_UNAVAILABLE, &ErrorText { code: reason.code, message }))
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
@@ -228,7 +229,7 @@ fn part(raw: Option<&Excerpt>, decoded: Option<&Decoded>, format: Format, bytes_
             let json = Excerpt { bytes: json.as_bytes().to_vec(), length: wide(json.len()) };
             html! { (excerpt(Some(&json), format, bytes_max)) (note(schema)) }
         }
-        Some(Decoded::Failed { message }) => {
+        Some(Decoded::Failed(ErrorText { message, .. })) => {
             html! { (excerpt(raw, Format::Bytes, bytes_max)) (note(message)) }
         }
         None => excerpt(raw, format, bytes_max),

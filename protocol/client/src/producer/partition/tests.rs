@@ -1,4 +1,5 @@
 use bytes::Bytes;
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Chain, NodeId, Offset, TimestampMs};
 use tokio::sync::oneshot;
 
@@ -97,7 +98,7 @@ async fn a_timeout_names_the_last_refusal() {
         let (mut task, _answer, delivery) = in_flight(&cluster).await;
         (task.flights[0].deadline, task.flights[0].uncertain) = (Instant::now(), is_uncertain);
         let retry = Retry::Here { after_ms: 1_000 };
-        let reply = ErrorReply::new(ErrorCode::DiskFull, &message, retry);
+        let reply = ErrorReply::new(ErrorCode::DiskFull, &ErrorText::plain(message), retry);
 
         task.answered(Ok(Ok(AnswerFrame { correlation: 1, answer: Err(reply), payload: Bytes::new() })))
             .await;

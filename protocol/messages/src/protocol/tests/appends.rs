@@ -17,7 +17,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     vec![Ok(Answer::Appended(vec![
         Ok(AppendedPart::Stored { base_offset: Offset(5), duplicate: true }),
         Ok(AppendedPart::Reserved { partitions: 3 }),
-        Err(ErrorReply::new(ErrorCode::KeyReused, &"E2180", Retry::Never)),
+        Err(ErrorReply::new(ErrorCode::KeyReused, &super::only_code(2180), Retry::Never)),
     ]))]
 }
 

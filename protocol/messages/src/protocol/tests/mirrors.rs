@@ -1,5 +1,6 @@
 //! The messages for mirrors.
 
+use tidelog_wire::codes::{Code, ErrorText};
 use tidelog_wire::ids::{ChannelUuid, Offset, TimestampMs};
 
 use super::{LOG, frames};
@@ -53,7 +54,8 @@ pub(super) fn requests() -> Vec<Request> {
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let (state, time, end, source_end) = (CopyState::Halted, TimestampMs(5), Offset(70), Some(Offset(77)));
-    let (complete_at, problems) = (Some(time), || vec![MirrorProblem::of("E2520 why")]);
+    let (complete_at, problems) =
+        (Some(time), || vec![MirrorProblem::of(ErrorText::with_code(Code::new(2520), "why"))]);
     let copies = vec![CopyInfo {
         log: LOG,
         state,

@@ -1,5 +1,6 @@
 //! One message of each kind about work queues.
 
+use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
 use super::frames;
@@ -131,7 +132,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::CheckedLetters(GAPS, vec![true, false]),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
-        .map(|code| Err(ErrorReply::new(code, &"", Retry::Never)));
+        .map(|code| Err(ErrorReply::new(code, &ErrorText::plain(""), Retry::Never)));
     all.into_iter().map(Answer::Queues).chain(usage().map(Answer::Usage)).map(Ok).chain(errors).collect()
 }
 

@@ -214,7 +214,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         Ok(Answer::TransferStarted),
         Ok(Answer::ChannelsCreated(vec![
             Ok(CreatedChannel { generation: Generation(3), uuid: ChannelUuid(9) }),
-            Err(ErrorReply::new(ErrorCode::ChannelExists, &"E2116", Retry::Never)),
+            Err(ErrorReply::new(ErrorCode::ChannelExists, &only_code(2116), Retry::Never)),
         ])),
         Ok(cluster()),
         Ok(Answer::Done),
@@ -243,12 +243,12 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         }])),
         Err(ErrorReply::new(
             ErrorCode::NotLeader { leader: Some(NodeId(2)) },
-            &"E2101 log 3/1: node 2 leads",
+            &ErrorText::with_code(Code::new(2101), "log 3/1: node 2 leads"),
             Retry::Leader,
         )),
         Err(ErrorReply::new(
             ErrorCode::OffsetOutOfRange { asked: Offset(99), start: Offset(0), end: Offset(10) },
-            &"E2102",
+            &only_code(2102),
             Retry::Never,
         )),
     ];

@@ -1,6 +1,6 @@
 //! The messages and tokens of searches.
 
-use tidelog_wire::codes::Code;
+use tidelog_wire::codes::{Code, ErrorText};
 use tidelog_wire::ids::{Generation, Incarnation, Offset, Partition, TimestampMs};
 
 use super::{LOG, frames};
@@ -66,7 +66,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
             headers: vec![(excerpt(b"name"), Some(excerpt(b"text")))],
             header_count: 2,
         },
-        key: Some(Decoded::Failed { message: "m".to_owned() }),
+        key: Some(Decoded::Failed(ErrorText::plain("m"))),
         value: Some(Decoded::Json { schema: "s".to_owned(), json: "1".to_owned() }),
     };
     let gap =
@@ -74,7 +74,10 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let page = SearchPage {
         records: vec![found.clone()],
         gaps: vec![gap.clone()],
-        unavailable: Some(UnavailablePartitions { partitions: vec![partition], reason: "u".to_owned() }),
+        unavailable: Some(UnavailablePartitions {
+            partitions: vec![partition],
+            reason: ErrorText::plain("u"),
+        }),
         position: position(),
         left: 6,
         held: 4,

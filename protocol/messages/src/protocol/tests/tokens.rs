@@ -1,5 +1,7 @@
 //! One message of each kind about tokens.
 
+use tidelog_wire::codes::ErrorText;
+
 use super::frames;
 use crate::protocol::{AccessRequest, Answer, ErrorReply, Request, Token, TokenError, TokenLogin};
 
@@ -12,8 +14,8 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let login = TokenLogin { user: "sso.shop".to_owned(), roles: ["ops".to_owned()].into(), valid_ms: 9 };
     vec![
         Ok(Answer::Token(Ok(login))),
-        Ok(Answer::Token(Err(TokenError::Refused("no".to_owned())))),
-        Ok(Answer::Token(Err(TokenError::Undecided("later".to_owned())))),
+        Ok(Answer::Token(Err(TokenError::Refused(ErrorText::plain("no"))))),
+        Ok(Answer::Token(Err(TokenError::Undecided(ErrorText::plain("later"))))),
         Ok(Answer::TokenPrefix(Some("sso.".to_owned()))),
     ]
 }

@@ -7,9 +7,9 @@ use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition, ProducerId}
 
 use super::TypedRequest;
 use crate::protocol::{
-    Answer, ChannelOptions, CreatedChannel, CursorInfo, ErrorReply, LogBounds, MetadataInfo, NewChannel,
-    OffsetSpec, Request, Scan, Scanned, Search, SearchAnswer, SearchPage, SearchRequest, SettingInfo,
-    VerifiedPart,
+    Answer, AppendRequest, AppendedPart, ChannelOptions, CopyPurpose, CreatedChannel, CursorInfo, ErrorReply,
+    LogBounds, MetadataInfo, NewChannel, OffsetSpec, Request, Scan, Scanned, Search, SearchAnswer,
+    SearchPage, SearchRequest, SettingInfo, VerifiedPart,
 };
 
 /// The nodes, and these `channels` or all.
@@ -91,9 +91,32 @@ pub fn init_producer() -> TypedRequest<(ProducerId, i16)> {
     TypedRequest::new(Request::InitProducer, content!(Answer::Producer { id, epoch } => (id, epoch)))
 }
 
-/// A `Produce` or a `Copy` with its batch. The answer is the range of its offsets, and the chain behind it.
-pub fn append(request: Request, batch: Bytes) -> TypedRequest<(RangeInclusive<Offset>, Chain)> {
+/// The offsets of a batch in its log, and the chain behind it.
+pub type BatchPlace = (RangeInclusive<Offset>, Chain);
+
+/// Appends a batch.
+pub fn produce(log: LogId, batch: Bytes) -> TypedRequest<BatchPlace> {
+    with_batch(Request::Produce { log }, batch)
+}
+
+/// Appends a batch unchanged, if the log ends at `base` with `chain`. `after` is the chain behind the batch in the source,
+/// if compaction has removed records of it there.
+pub fn copy(
+    log: LogId,
+    (base, chain, after): (Offset, Chain, Option<Chain>),
+    purpose: CopyPurpose,
+    batch: Bytes,
+) -> TypedRequest<BatchPlace> {
+    with_batch(Request::Copy { log, base, chain, after, purpose }, batch)
+}
+
+fn with_batch(request: Request, batch: Bytes) -> TypedRequest<BatchPlace> {
     TypedRequest::new(request, content!(Answer::Produced { base_offset, last_offset, chain, .. } => (base_offset..=last_offset, chain))).with_payload(batch)
+}
+
+/// Appends batches to logs of one channel that the answering node leads. Each batch has its own result.
+pub fn append(request: AppendRequest) -> TypedRequest<Vec<Result<AppendedPart, ErrorReply>>> {
+    TypedRequest::new(Request::Append(request), content!(Answer::Appended(results) => results))
 }
 
 /// One step of a search.

@@ -9,8 +9,8 @@ use tidelog_wire::keys::MasterKeyId;
 use super::TypedRequest;
 use crate::protocol::{
     Answer, ArchiveInfo, BackupProgress, BackupStep, BalanceAnswer, BalanceConcerns, BalancePlan,
-    BalanceRequest, BarrierStep, ClusterInfo, CopyKeysRequest, KeyAnswer, KeyProblems, KeyRequest, NodeLoad,
-    NodeStatus, ReplicaProgress, Request,
+    BalanceRequest, BarrierStep, ClusterInfo, CopyKeysRequest, KeyAnswer, KeyProblems, KeyRequest, KeyStatus,
+    NodeLoad, NodeStatus, ReplicaProgress, Request,
 };
 
 /// The nodes and raft groups, with their members.
@@ -81,9 +81,65 @@ pub fn barrier(token: u64, group: GroupId, step: BarrierStep) -> TypedRequest<Op
     TypedRequest::new(request, content!(Answer::Barrier { noted } => noted))
 }
 
-/// A request about keys that may take long. The answer is its result, or says that a node still works on it.
-pub fn keys(request: KeyRequest) -> TypedRequest<KeyAnswer> {
-    TypedRequest::new(Request::Keys(request), content!(Answer::Keys(answer) => answer))
+/// The answer to a request about keys that may take long.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyProgress<T> {
+    /// The request is complete.
+    Done(T),
+    /// Send the request again.
+    Working {
+        /// The node that works on it, and must get the repetition.
+        node: NodeId,
+        /// The number of channels that remain.
+        left: u64,
+        /// What the node waits for, for people.
+        waits_for: String,
+    },
+}
+
+/// As `content!`, for a [`KeyAnswer`] that may also say that a node still works.
+macro_rules! key_progress {
+    ($answer:pat => $content:expr) => {
+        |answer| {
+            let Answer::Keys(answer) = answer else { return None };
+            if let KeyAnswer::Working { node, left, waits_for } = answer {
+                return Some(KeyProgress::Working { node, left, waits_for });
+            }
+            if let $answer = answer { Some(KeyProgress::Done($content)) } else { None }
+        }
+    };
+}
+
+/// Begins to encrypt all channels. The answer is the master key, which the node chooses if `master` is `None`.
+pub fn enable_encryption(master: Option<MasterKeyId>) -> TypedRequest<MasterKeyId> {
+    TypedRequest::new(
+        Request::Keys(KeyRequest::Enable { master }),
+        content!(Answer::Keys(KeyAnswer::Done(master)) => master),
+    )
+}
+
+/// Begins to move the keys of all channels to another master key.
+pub fn rotate_keys(to: MasterKeyId) -> TypedRequest<()> {
+    TypedRequest::new(
+        Request::Keys(KeyRequest::Rotate { to }),
+        content!(Answer::Keys(KeyAnswer::Done(_)) => ()),
+    )
+}
+
+/// Checks that all logs, nodes and the archive have completed the change to `master`.
+pub fn finish_key_change(master: MasterKeyId) -> TypedRequest<KeyProgress<()>> {
+    TypedRequest::new(Request::Keys(KeyRequest::Finish { master }), key_progress!(KeyAnswer::Done(_) => ()))
+}
+
+/// Marks a master key that no live channel needs.
+pub fn retire_key(master: MasterKeyId) -> TypedRequest<KeyProgress<()>> {
+    TypedRequest::new(Request::Keys(KeyRequest::Retire { master }), key_progress!(KeyAnswer::Done(_) => ()))
+}
+
+/// What needs which master key.
+pub fn key_status(with_archive: bool) -> TypedRequest<KeyProgress<KeyStatus>> {
+    let request = Request::Keys(KeyRequest::Status { with_archive });
+    TypedRequest::new(request, key_progress!(KeyAnswer::Status(status) => *status))
 }
 
 /// What is wrong with the keys of the answering node.

@@ -1,14 +1,14 @@
 //! Requests about consumer groups, share groups and transactions.
 
 use bytes::Bytes;
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId};
 
 use super::TypedRequest;
 use crate::protocol::{
     Answer, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, DeadLetterAction, DeadLetterInfo,
-    LetterGaps, OpenRecords, OpenSelection, QueueAnswer, QueueRequest, Request, Reservation, Settled,
-    ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TransactionAnswer, TransactionInfo,
-    TransactionRequest, TransactionSummary,
+    LetterGaps, OpenRecords, OpenSelection, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
+    Request, Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TransactionAnswer,
+    TransactionInfo, TransactionRequest, TransactionSummary,
 };
 
 /// The consumer groups that one raft group stores.
@@ -162,4 +162,51 @@ pub fn open_records(
 pub fn held_partitions() -> TypedRequest<Vec<OpenRecords>> {
     let request = Request::Transactions(TransactionRequest::Held);
     TypedRequest::new(request, content!(Answer::Transactions(TransactionAnswer::Open(held)) => held))
+}
+
+/// The states of the `logs` of a queue, from the leader of the raft group that stores them.
+pub fn queue_states(queue: QueueId, stored_by: GroupId, logs: Vec<LogId>) -> TypedRequest<Vec<QueueInfo>> {
+    let request = QueueRequest::Manage { queue, stored_by, step: QueueStep::Describe(logs) };
+    TypedRequest::new(
+        Request::Queues(request),
+        content!(Answer::Queues(QueueAnswer::States(states)) => states),
+    )
+}
+
+/// Opens the queue in the logs of a raft group, at these starts.
+pub fn open_queue(queue: QueueId, stored_by: GroupId, starts: Vec<(LogId, QueueStart)>) -> TypedRequest<()> {
+    super::done(Request::Queues(QueueRequest::Manage { queue, stored_by, step: QueueStep::Open(starts) }))
+}
+
+/// Checks that [`reset_queue`] is possible, and changes nothing.
+pub fn check_queue_reset(
+    queue: QueueId,
+    stored_by: GroupId,
+    starts: Vec<(LogId, Offset)>,
+) -> TypedRequest<()> {
+    super::done(Request::Queues(QueueRequest::Manage {
+        queue,
+        stored_by,
+        step: QueueStep::CheckReset(starts),
+    }))
+}
+
+/// Moves the queue in the logs of a raft group to these offsets.
+pub fn reset_queue(queue: QueueId, stored_by: GroupId, starts: Vec<(LogId, Offset)>) -> TypedRequest<()> {
+    super::done(Request::Queues(QueueRequest::Manage { queue, stored_by, step: QueueStep::Reset(starts) }))
+}
+
+/// Appends a batch of dead letters. The answer is its base offset, and whether the log had it already.
+pub fn write_letters(
+    log: LogId,
+    frees_space: bool,
+    exceeds_limit: bool,
+    batch: Bytes,
+) -> TypedRequest<(Offset, bool)> {
+    let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
+    TypedRequest::new(
+        request,
+        content!(Answer::Produced { base_offset, duplicate, .. } => (base_offset, duplicate)),
+    )
+    .with_payload(batch)
 }

@@ -18,9 +18,49 @@ macro_rules! mirror_content {
     };
 }
 
-/// A request that has several kinds of answers, such as `Promote`, or whose answer does not matter.
-pub fn mirror(request: MirrorRequest) -> TypedRequest<MirrorAnswer> {
-    TypedRequest::new(Request::Mirror(Box::new(request)), content!(Answer::Mirror(answer) => *answer))
+/// The answer to one check of a promotion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PromotionStep {
+    /// Something would be left behind.
+    Obstacles {
+        /// The first problems.
+        problems: Vec<MirrorProblem>,
+        /// The number of further problems.
+        more: u64,
+    },
+    /// Nothing would be left behind now. Check again later with this hash of the source's state.
+    Quiet(u64),
+    /// The source was unchanged since the earlier check, and the promotion is decided.
+    Promoted(Box<MirrorStatus>),
+}
+
+/// Checks that a promotion leaves nothing behind. It is decided if the source still has the state `seen`.
+pub fn promote(name: &str, topics: &[String], seen: Option<u64>) -> TypedRequest<PromotionStep> {
+    let request = MirrorRequest::Promote { name: name.to_owned(), topics: topics.to_vec(), seen };
+    TypedRequest::new(Request::Mirror(Box::new(request)), |answer| {
+        let Answer::Mirror(answer) = answer else { return None };
+        if let MirrorAnswer::Obstacles { problems, more } = *answer {
+            return Some(PromotionStep::Obstacles { problems, more });
+        }
+        if let MirrorAnswer::Quiet { seen } = *answer {
+            return Some(PromotionStep::Quiet(seen));
+        }
+        if let MirrorAnswer::Promoted(status) = *answer {
+            Some(PromotionStep::Promoted(status))
+        } else {
+            None
+        }
+    })
+}
+
+/// What a failover loses. With `accept_loss`, it also makes the channels writable.
+pub fn failover(name: &str, topics: &[String], gap: u64, accept_loss: bool) -> TypedRequest<MirrorStatus> {
+    let request =
+        MirrorRequest::Failover { name: name.to_owned(), topics: topics.to_vec(), gap, accept_loss };
+    TypedRequest::new(
+        Request::Mirror(Box::new(request)),
+        mirror_content!(MirrorAnswer::Promoted(status) => *status),
+    )
 }
 
 /// The state of one mirror, or of all.
@@ -79,7 +119,7 @@ pub fn compare_with_source(
     )
 }
 
-/// A `Pause`, `Retry`, `Recopy`, `Delete` or `Restore`. The answer has the channels that it concerns.
+/// A `Pause`, `Retry`, `Recopy`, `Delete`, `Restore` or `RestoreCopy`. The answer has the channels that it concerns.
 pub fn change_mirror(change: MirrorRequest) -> TypedRequest<Vec<String>> {
     TypedRequest::new(
         Request::Mirror(Box::new(change)),
