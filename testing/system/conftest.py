@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from system.harness.apache import ApacheKafka
 from system.harness.cluster import Cluster
-from system.harness.install import TARGET
+from system.harness.install import KAFKA, TARGET
 from system.harness.processes import Sandbox
 
 
@@ -111,6 +112,12 @@ def new_sandbox(request, tmp_path_factory):
 def new_cluster(new_sandbox, programs):
     """The same for a cluster. Use it for one that several tests share, or for a second one."""
     return lambda programs=programs: new_sandbox(Cluster, programs)
+
+
+@pytest.fixture(scope="session")
+def new_apache_kafka(new_sandbox):
+    """The same for brokers of Apache Kafka."""
+    return lambda version=KAFKA: new_sandbox(ApacheKafka, version)
 
 
 @pytest.fixture
