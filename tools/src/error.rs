@@ -549,7 +549,9 @@ impl From<OperationError> for CliError {
 impl CliError {
     /// The code of the node's own error, if a node has ended the request and this error has another code.
     pub(crate) fn node_code(&self) -> Option<Code> {
-        let reply = if let Self::Client(error) = self {
+        let reply = if let Self::Client(ClientError::GroupNotCreated { source, .. }) = self {
+            source.reply()
+        } else if let Self::Client(error) = self {
             error.reply()
         } else if let Self::Operation(OperationError::Request(error)) = self {
             error.reply.as_ref()

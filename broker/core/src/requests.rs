@@ -57,6 +57,9 @@ impl Broker {
     }
 
     /// As [`Broker::answer`], and returns the content of the answer.
+    ///
+    /// # Panics
+    /// If the request has a batch. [`Broker::ask`] takes those.
     pub async fn ask_here<T>(&self, request: TypedRequest<T>) -> Result<T, BrokerError> {
         request.call_without_payload(|request| self.answer(request)).await
     }

@@ -105,6 +105,11 @@ fn source_in(template: &str) -> Option<Source> {
         return (!field.is_empty()).then(|| Source::Field(field.to_owned()));
     }
 
+    // Such a message begins with the code of its cause, so the code must not get lost without notice.
+    if ["{source}", "{cause}", "{error}"].iter().any(|cause| template.starts_with(cause)) {
+        return None;
+    }
+
     let digits = template.split(' ').next().and_then(|word| word.strip_prefix('E'));
     let digits =
         digits.filter(|digits| digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit()));
@@ -128,6 +133,7 @@ mod tests {
         assert_eq!(source_in("{0}; open the log again"), Some(Source::Field("0".to_owned())));
         assert_eq!(source_in("{cause} (log {log})"), Some(Source::Field("cause".to_owned())));
         assert_eq!(source_in("{}"), None);
+        assert_eq!(source_in("{source}: open the log again"), None);
         assert_eq!(source_in("{name} is longer than {max}"), Some(Source::Nowhere));
     }
 }

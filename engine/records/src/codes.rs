@@ -65,6 +65,8 @@ impl From<Code> for String {
 /// | `#[error(transparent)]`, `#[error("{cause}")]`, `#[error("{cause}; …")]`, `#[error("{cause} (…)")]` | that of the field |
 /// | `#[code(field)]` | that of this field, which may also be a [`Code`] or an `Option` of one |
 /// | `#[code(none)]`, or any other message | none: the message is only a part of other messages |
+///
+/// A crate that derives it needs `tidelog-wire` as a dependency of its own. [`ErrorText`] needs none.
 pub trait Coded {
     /// The code, or `None` if the error has none.
     fn code(&self) -> Option<Code>;

@@ -124,7 +124,9 @@ async fn xrange(session: &Session, arguments: &[Vec<u8>]) -> Result<Frame, Refus
     let has_reached_end = page.position.offsets().any(|(_, next)| next.get() >= end);
     let is_cut_short = page.left > 0 || page.held > 0 || page.unavailable.is_some();
     if count.is_none() && is_cut_short && !has_reached_end {
-        return Err(Refusal::of("the range does not fit into one reply: read it in parts, with COUNT"));
+        let cause =
+            if page.left > 0 { "does not fit into one reply" } else { "has entries that cannot be read yet" };
+        return Err(Refusal::of(format!("the range {cause}: read it in parts, with COUNT")));
     }
     page.records.retain(|found| found.record.offset.get() < end);
     entries(page)

@@ -56,5 +56,5 @@ pub use tidelog_broker::{AppendedRecords, ChannelAppend, Later, NewRecord};
 /// The types in the requests of [`typed`], and in their answers.
 pub use tidelog_messages as messages;
 pub use tidelog_messages::protocol::{FoundRecord, Search, SearchPage, SearchPosition, SearchStart, typed};
-pub use tidelog_wire::codes::{Code, Coded};
+pub use tidelog_wire::codes::{Code, Coded, ErrorText};
 pub use tidelog_wire::ids::{NodeId, Offset, Partition};

@@ -72,6 +72,8 @@ pub struct Session {
     responses: Arc<ConnectionBudget>,
     /// The memory that the last read has reserved for its answer.
     prepared: Mutex<Option<ResponseBudget>>,
+    /// Each read that may wait for new records has a clone.
+    following: Arc<()>,
     threads: ThreadShare,
     _connection: Option<Share>,
 }

@@ -199,6 +199,9 @@ impl ClientError {
             }
             Self::GroupNotCreated { source, .. } => source.reason(),
             Self::WrongRecords { node, why } => format!("node {node}: {why}"),
+            Self::UnexpectedAnswer(UnexpectedAnswer { node: Some(node), .. }) => {
+                format!("node {node} sent an unexpected answer")
+            }
             Self::UnexpectedAnswer(_) => "a node sent an unexpected answer".to_owned(),
             Self::Protocol { node, source } => format!("node {node}: {source}"),
             Self::WrongCluster { node, .. } | Self::ClusterReplaced { node, .. } => {

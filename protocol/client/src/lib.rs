@@ -99,6 +99,6 @@ pub use tidelog_messages::protocol::{
 };
 pub use tidelog_messages::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
 pub use tidelog_wire::batch::Codec;
-pub use tidelog_wire::codes::{Code, Coded};
+pub use tidelog_wire::codes::{Code, Coded, ErrorText};
 pub use tidelog_wire::records::{DELIVER_AT, Record, RecordHeader};
 pub use worker::{Job, Worker};

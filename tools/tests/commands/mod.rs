@@ -202,3 +202,16 @@ fn up_and_status_show_the_addresses_and_raft_groups_only_on_request() {
     assert!(text.starts_with("health: ") && text.contains(kafka) && !text.contains("(meta)"), "{text}");
     assert!(cluster.printed(&["status", "--groups"]).0.contains("0 (meta)"));
 }
+
+/// Regression: JSON had the code E3109 for each refusal, so scripts had to search the message for the cause.
+#[test]
+fn json_has_the_code_with_which_a_node_has_refused_a_command() {
+    let cluster = Cluster::of(1);
+    cluster.create("orders", &[]);
+
+    let (printed, _) =
+        cluster.printed(&["--json", "channel", "trim", "orders", "--partition", "0", "--to", "5"]);
+
+    let failure: Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!([&failure["code"], &failure["node_code"]], ["E3109", "E2106"], "{failure}");
+}

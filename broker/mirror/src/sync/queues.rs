@@ -98,7 +98,7 @@ pub(super) async fn store(mirrors: &Mirrors, group: &str, changes: &Changes) -> 
         let queue = active()
             .ok_or_else(|| crate::refused(ErrorText::plain("its new subscription is not known yet")))?;
         for (stored_by, starts) in by_group {
-            call(mirrors, QueueRequest::Manage { queue, stored_by, step: QueueStep::Copy(starts) }).await?;
+            mirrors.broker.ask(typed::copy_queue_starts(queue, stored_by, starts)).await?;
         }
     }
     Ok(())

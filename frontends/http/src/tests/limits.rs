@@ -42,7 +42,8 @@ async fn a_read_that_waits_ends_with_its_password() {
 #[tokio::test]
 async fn the_wrong_password_of_one_user_locks_out_no_other_one_at_the_same_address() {
     let node = TestNode::start().await;
-    let (served, _, _) = with_two_users(&node).await;
+    let (served, _, billing) = with_two_users(&node).await;
+    create(&served, "orders", 1).await;
     let clients = clients(&served.broker);
     let proxy = served.address.ip();
     // A failed attempt keeps its place as one that is under way does.
@@ -51,6 +52,17 @@ async fn the_wrong_password_of_one_user_locks_out_no_other_one_at_the_same_addre
 
     clients.log_in("billing", "secret", proxy).await.unwrap();
     clients.log_in("shop", "secret", [192, 0, 2, 1].into()).await.unwrap();
+    drop(attempts);
+
+    // The same over HTTP, with passwords that are really wrong.
+    let old = served.client().basic("shop", "old");
+    let flood = join_all((0..20).map(|_| old.get(RECORDS)));
+    let (answers, _) = tokio::join!(flood, billing.read(RECORDS));
+    for answer in answers {
+        let refusal = answer.refusal();
+        assert!(refusal == "401 E2251" || refusal == "429 E2252", "{refusal}");
+    }
+    billing.read(RECORDS).await;
 }
 
 /// Regression: at its limit of connections, the node closed the oldest one of the address, also in the middle of an upload.

@@ -92,7 +92,7 @@ pub enum ServerError {
     StopCutShort { seconds: u64 },
     #[error(
         "E2758 {path}: the node has stopped, but its data directory is still in use after {seconds} s; no acknowledged record \
-         is lost: drop each session of this node before you start it again"
+         is lost: check the disk, and that no other node uses the directory"
     )]
     StillInUse { path: PathBuf, seconds: u64 },
     #[error(transparent)]

@@ -101,7 +101,7 @@ impl Server {
 
     /// The session of the program, which may do everything. It waits while the node starts.
     ///
-    /// Do not keep the result: it holds the data directory, so the node could neither rejoin nor start again.
+    /// Do not keep the result: it belongs to one start of the node, and serves nothing after the node has rejoined its cluster.
     ///
     /// # Errors
     /// [`SessionError::Stopped`].
@@ -170,6 +170,9 @@ impl Server {
 
     /// Stops the node: it transfers its leadership, answers the requests under way, and syncs its files. It then waits up to
     /// 15 s for the last user of the data directory, so that another node can open that.
+    ///
+    /// A client cannot delay the stop: a front-end that has not ended after [`STOP_WITHIN`](crate::STOP_WITHIN) is aborted, and
+    /// that is no error. Its clients then do not learn the outcome of their last requests.
     ///
     /// # Errors
     /// As [`Server::ended`], or [`ServerError::StillInUse`].

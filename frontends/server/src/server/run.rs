@@ -140,11 +140,14 @@ async fn serve(
         match event {
             Event::Stop => return stop_in_time(plan, serving, &mut failures).await,
             Event::FrontEndEnded(error) => {
-                // A further front-end may panic in the stop, but the first one is the cause.
-                return match stop_in_time(plan, serving, &mut failures).await {
-                    Ok(()) | Err(ServerError::FrontEndEnded { .. }) => Err(error),
-                    Err(worse) => Err(worse),
+                // The program must learn the cause of the stop, unless the node has failed too.
+                let Err(failed @ ServerError::Failed { .. }) =
+                    stop_in_time(plan, serving, &mut failures).await
+                else {
+                    return Err(error);
                 };
+                tracing::error!("{error}");
+                return Err(failed);
             }
             Event::Failed(reason) => return Err(abandon_in_time(plan, serving, reason).await),
             Event::Rejoin(reformat) => {

@@ -264,17 +264,18 @@ async fn a_stop_reports_a_front_end_that_panics_in_it() {
 
 /// Regression: the stop returned `Ok`, and the next start found the directory in use.
 #[tokio::test]
-async fn a_stop_reports_a_session_that_still_holds_the_directory() {
+async fn a_stop_reports_that_the_directory_stays_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = start_with_record(builder(dir.path())).await;
-    let session = server.session().await.unwrap();
     server.begin_stop();
     server.ended().await.unwrap();
+    let data_dir = dir.path().join("data");
+    super::start::released(&data_dir).await.unwrap();
+    let _last_user = tidelog_engine::directory::lock::take(&OsStorage, &data_dir).unwrap();
 
     tokio::time::pause();
     let error = server.stop().await.unwrap_err();
     tokio::time::resume();
 
     assert!(matches!(error, ServerError::StillInUse { .. }), "{error}");
-    drop(session);
 }

@@ -79,8 +79,8 @@ struct Queue {
     clock: u64,
     arrivals: u64,
     wanted_from: BTreeSet<Option<Principal>>,
-    /// The principal whose batch has left the queue last.
-    served_last: Option<Option<Principal>>,
+    /// The principals with a line that have been served, the most recent one last.
+    served: Vec<Option<Principal>>,
 }
 
 #[derive(Debug)]
@@ -113,10 +113,9 @@ impl TotalBudget {
     fn grant(&self, queue: &mut Queue) {
         let mut wanted_from: BTreeSet<Option<Principal>> = BTreeSet::new();
         let mut lines: Vec<_> = queue.lines.iter_mut().collect();
-        // Each batch of a slow reader keeps its memory for seconds. So another principal waits for only one of them.
-        let served_last = queue.served_last.clone();
-        lines.sort_unstable_by_key(|(owner, line)| {
-            (served_last.as_ref() == Some(owner), line.keys().next().copied())
+        // Each batch of a slow reader keeps its memory for seconds. So the principals take turns, and a new one goes first.
+        lines.sort_by_cached_key(|(owner, line)| {
+            (queue.served.iter().position(|served| served == *owner), line.keys().next().copied())
         });
         for (owner, line) in lines {
             if wanted_from.contains(owner) {
@@ -136,7 +135,8 @@ impl TotalBudget {
                     break;
                 }
                 queue.clock = queue.clock.saturating_add(cost(*bytes).div_ceil(wide(line.len())));
-                queue.served_last = Some(owner.clone());
+                queue.served.retain(|served| served != owner);
+                queue.served.push(owner.clone());
                 granted.push(*place);
             }
             for place in granted {
@@ -144,6 +144,7 @@ impl TotalBudget {
             }
         }
         queue.lines.retain(|_, line| !line.is_empty());
+        queue.served.retain(|served| queue.lines.contains_key(served));
         let before = std::mem::replace(&mut queue.wanted_from, wanted_from);
         if !queue.wanted_from.is_subset(&before) {
             self.wanted.notify_waiters();

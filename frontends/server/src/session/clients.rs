@@ -186,6 +186,7 @@ impl Clients {
             None
         };
         Ok(Session {
+            following: Arc::default(),
             clients: Arc::clone(self),
             login,
             expires,

@@ -12,7 +12,7 @@
 //! | stops within a request, or does not read its answer | closes the connection |
 //! | sends no request for [`IDLE_MAX`] | closes the connection |
 //! | has a login that is revoked | closes the connection, also during a wait |
-//! | has closed its side | closes the connection once it has had no request and no byte to send for [`GONE_AFTER`] |
+//! | has closed its side | answers its requests, but ends a wait for records after [`GONE_AFTER`], and any other one after the stall time |
 //!
 //! A connection has no TLS, so passwords cross the network in plain text. Use a loopback address, or a proxy with TLS.
 
@@ -38,7 +38,7 @@ const FREE_BYTES: usize = 16 << 10;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A client that has closed its side may still read, but it rarely waits so long for an answer.
+/// A client that has closed its side may still read, but it rarely waits so long for new records.
 const GONE_AFTER: Duration = Duration::from_secs(2);
 /// Time between two looks whether a client with unread requests has gone.
 const GONE_LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -137,9 +137,9 @@ impl Host {
         };
         tokio::select! {
             biased;
-            error = session_ended(sessions, login_until) => Err(error),
+            error = session_ended(sessions.clone(), login_until) => Err(error),
             ended = converse(connection) => ended,
-            () = client_gone(&stream, &progress) => Ok(()),
+            () = client_gone(&stream, &progress, &sessions, limits.stall) => Ok(()),
         }
     }
 }
@@ -171,11 +171,25 @@ async fn session_ended(
 }
 
 /// Completes when the client has closed its side, and the connection stands still. A wait for records would otherwise keep its place for ever.
-async fn client_gone(stream: &TcpStream, progress: &Notify) {
+async fn client_gone(
+    stream: &TcpStream,
+    progress: &Notify,
+    sessions: &watch::Receiver<Option<Arc<Session>>>,
+    stall: Duration,
+) {
     while stream.ready(tokio::io::Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
         sleep(GONE_LOOK_EVERY).await;
     }
-    while timeout(GONE_AFTER, progress.notified()).await.is_ok() {}
+
+    let awaits_records = || sessions.borrow().as_ref().is_some_and(|session| session.awaits_records());
+    let mut last_progress = Instant::now();
+    loop {
+        if timeout(GONE_AFTER, progress.notified()).await.is_ok() {
+            last_progress = Instant::now();
+        } else if awaits_records() || last_progress.elapsed() >= stall {
+            return;
+        }
+    }
 }
 
 impl Connection {

@@ -9,6 +9,7 @@
 //! 2. One record may be larger than that. If it does not fit, the session drops the page, waits for the memory, and
 //!    repeats the step. So a read that waits holds nothing. The quota counts both steps.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::{BrokerError, Isolation, ResponseBudget as _};
@@ -67,10 +68,16 @@ impl Session {
             let reason = "a search that reads backward cannot follow new records".to_owned();
             return Err(BrokerError::InvalidRequest { reason }.into());
         }
+        let _following = (!wait.is_zero()).then(|| Arc::clone(&self.following));
         let (page, budget) = self.unless_revoked(Box::pin(self.follow(&mut advanced, wait))).await?;
         self.replace_prepared(Some(budget));
         *search = advanced;
         Ok(page)
+    }
+
+    /// Whether a read that may wait for new records is under way.
+    pub(super) fn awaits_records(&self) -> bool {
+        Arc::strong_count(&self.following) > 1
     }
 
     async fn follow(

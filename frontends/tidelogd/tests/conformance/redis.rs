@@ -3,7 +3,8 @@
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 use tidelog_messages::access::Operation::{Read, Write};
-use tidelog_messages::protocol::typed;
+use tidelog_messages::protocol::{AccessRequest, typed};
+use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::ids::Offset;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -165,5 +166,27 @@ async fn entries_behind_an_open_transaction_are_not_reported_as_absent() {
         let reply = client.say(command).await;
         assert!(reply.starts_with("ERR an open transaction"), "{command}: {reply}");
     }
+    scene.stop().await;
+}
+
+/// Regression: a client closed its side behind its commands, as `nc -N` does. An append that waited for more than 2 s
+/// then ended without an answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_has_closed_its_side_gets_its_answers_but_waits_for_no_record() {
+    let scene = Scene::start().await;
+    let mut client = logged_in(&scene).await;
+    let rates = Rates { produce: Some(1_000), consume: None };
+    let change = Box::new(QuotaChange::set(Entity::of_texts(Some("shop"), None), rates));
+    scene.change_access(AccessRequest::ChangeQuota { change, dry_run: false }).await;
+
+    // The second append waits 3 s for the quota.
+    client.send(&["XADD", CHANNEL, "*", "value", &"x".repeat(3_000)]).await;
+    client.send(&["XADD", CHANNEL, "*", "value", "last"]).await;
+    client.send(&["XREAD", "BLOCK", "0", "STREAMS", CHANNEL, "$"]).await;
+    client.stream.shutdown().await.unwrap();
+
+    assert_eq!(words(&client.reply().await.unwrap()), ["0-1"]);
+    assert_eq!(words(&client.reply().await.unwrap()), ["1-1"]);
+    assert_eq!(client.reply().await, None);
     scene.stop().await;
 }

@@ -30,7 +30,7 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
     let (mut failed, mut lines, mut transferred) = (None, Vec::new(), Vec::new());
     for (group, to) in groups {
         if let Err(error) = client.transfer_leader(group, to).await {
-            failed = Some(error);
+            failed = Some(CliError::from(error));
             break;
         }
         lines.push(format!("group {group}: leadership transferred to node {to}"));
@@ -42,9 +42,9 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
         (true, None) => "the node leads no group".to_owned(),
     };
     // A failure says why the remaining transfers were not made.
-    let json = failed.as_ref().map_or(json!({}), |error| json!(Failure::of_part(error, error.outcome())));
+    let json = failed.as_ref().map_or(json!({}), |error| json!(Failure::new(error, error.outcome())));
     output.show(&text, &with(json, "groups", transferred));
-    failed.map_or(Ok(()), |error| Err(error.into()))
+    failed.map_or(Ok(()), Err)
 }
 
 /// The groups that a node leads.

@@ -71,7 +71,8 @@ async fn a_letter_has_the_report_of_its_worker_also_after_a_failover() {
 /// Regression: the queue took such a report for an encrypted one, and the letter said that the node had no key.
 #[tokio::test]
 async fn a_report_whose_message_is_the_marker_of_encrypted_reports_is_kept() {
-    let jobs = Jobs::start(&[]).await;
+    let jobs = Jobs::start(&[LETTERS]).await;
+    create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(1).await;
     jobs.take(&worker(1), 1).await;
     let report = FailureReport {

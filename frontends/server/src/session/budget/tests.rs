@@ -208,6 +208,30 @@ async fn a_principal_waits_for_only_one_large_batch_of_another_one() {
     assert!(of_bob.now_or_never().is_some());
 }
 
+/// Regression: two such users took turns with each other, and a third one waited for all of their batches.
+#[tokio::test]
+async fn a_principal_waits_for_only_one_large_batch_of_each_other_one() {
+    let total = budget_of(256);
+    let large = 30 * MIB;
+    let first = batch(&total, "eve", large).unwrap();
+    let wait = |user| {
+        let mut response = response(&total, user);
+        Box::pin(async move {
+            response.grow(large).await;
+            response
+        })
+    };
+    let mut waiting = ["eve", "mallory", "eve", "mallory", "bob"].map(wait);
+    assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
+    let [of_eve, of_mallory, .., of_bob] = &mut waiting;
+
+    drop(first);
+    drop(of_eve.now_or_never().expect("the oldest batch goes first"));
+    drop(of_mallory.now_or_never().expect("the next principal follows"));
+
+    assert!(of_bob.now_or_never().is_some());
+}
+
 /// Regression: an answer with jobs was larger than its reservation, and no budget counted the rest.
 #[tokio::test]
 async fn an_answer_beyond_the_share_counts_until_it_is_sent() {

@@ -196,6 +196,15 @@ pub fn reset_queue(queue: QueueId, stored_by: GroupId, starts: Vec<(LogId, Offse
     super::done(Request::Queues(QueueRequest::Manage { queue, stored_by, step: QueueStep::Reset(starts) }))
 }
 
+/// As [`reset_queue`], for the offsets that a mirror has copied. It leaves out the logs that no longer take those.
+pub fn copy_queue_starts(
+    queue: QueueId,
+    stored_by: GroupId,
+    starts: Vec<(LogId, Offset)>,
+) -> TypedRequest<()> {
+    super::done(Request::Queues(QueueRequest::Manage { queue, stored_by, step: QueueStep::Copy(starts) }))
+}
+
 /// Appends a batch of dead letters. The answer is its base offset, and whether the log had it already.
 pub fn write_letters(
     log: LogId,
