@@ -61,7 +61,7 @@ impl From<Code> for String {
 ///
 /// | attribute | code |
 /// |---|---|
-/// | `#[error("E0102 …")]` | this one |
+/// | `#[error("Ennnn …")]` | this one |
 /// | `#[error(transparent)]`, `#[error("{cause}")]`, `#[error("{cause}; …")]`, `#[error("{cause} (…)")]` | that of the field |
 /// | `#[code(field)]` | that of this field, which may also be a [`Code`] or an `Option` of one |
 /// | `#[code(none)]`, or any other message | none: the message is only a part of other messages |
