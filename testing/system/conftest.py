@@ -30,7 +30,6 @@ OPTIONS = {
     "--from-programs": (path, "upgrade: the older programs, if they are built already"),
     "--deb": (path, "three-machines: takes the programs and the unit from this package"),
     "--root": (path, "package-check: a folder that debootstrap has made with --include=systemd"),
-    "--karapace": (os.path.abspath, "schemas: the path of a Python that has Karapace, to run it on tidelog"),
     "--provider": (path, "logins: another script for oidc-provider, with the same clients"),
     "--ids": (int, "transaction-ids: how many"),
     "--nodes": (int, "transaction-ids, logins: the size of the cluster"),

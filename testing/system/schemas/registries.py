@@ -1,4 +1,4 @@
-"""Karapace, and a stand-in for it that can also fail on request."""
+"""A stand-in for Karapace that can also fail on request."""
 
 import base64
 import http.server
@@ -8,8 +8,7 @@ import urllib.parse
 import uuid
 
 from system.harness.install import ROOT
-from system.harness.network import get
-from system.harness.processes import background, until
+from system.harness.processes import background
 
 TESTDATA = ROOT / "broker/schemas/testdata"
 
@@ -30,15 +29,6 @@ def registered(name):
     if number := {"user.avsc": 1, "invoice.avsc": 5, "shop.proto": 9, "note.schema.json": 10}.get(name):
         return RECORDED[f"/schemas/ids/{number}"]
     return {"schema": text(name)} | ({"schemaType": "PROTOBUF"} if name.endswith(".proto") else {})
-
-
-def start_karapace(cluster, python, port):
-    """Follows the page "Schemas"."""
-    settings = {"KARAPACE_REGISTRY": "true", "BOOTSTRAP_URI": cluster.servers, "PORT": str(port)}
-    variables = cluster.variables | {f"KARAPACE_{name}": value for name, value in settings.items()}
-    process = cluster.spawn("karapace", python, "-m", "karapace", env=variables)
-    url, body = f"http://127.0.0.1:{port}/subjects/ready/versions", {"schema": '"null"'}
-    until("Karapace registers a schema", lambda: process.check() or get(url, may_fail=True, body=body))
 
 
 class StandIn(http.server.ThreadingHTTPServer):

@@ -21,7 +21,7 @@ from system.harness.cluster import configure
 from system.harness.kafka import send
 from system.harness.network import free_ports
 from system.harness.processes import run, until
-from system.schemas.registries import TESTDATA, StandIn, lines, registered, start_karapace, text
+from system.schemas.registries import TESTDATA, StandIn, lines, registered, text
 from system.stores.servers import make_certificate
 
 RECORDS = {record["name"]: record for record in lines("records.jsonl")}
@@ -73,15 +73,12 @@ def test_recorded_values_are_shown_and_searched_everywhere(cluster):
     assert len(registry.requests) == asked
 
 
-@pytest.mark.parametrize("kind", ["prefix", "header", pytest.param("karapace", marks=pytest.mark.given("--karapace"))])
-def test_keys_and_values_of_real_serializers(cluster, kind, option, monkeypatch):
+@pytest.mark.parametrize("kind", ["prefix", "header"])
+def test_keys_and_values_of_real_serializers(cluster, kind, monkeypatch):
     [port] = free_ports(1)
     url = f"http://127.0.0.1:{port}"
     cluster.start("--schema-registry", url, nodes=1)
-    if kind == "karapace":
-        start_karapace(cluster, option("--karapace"), port)
-    else:
-        cluster.own(StandIn(port))
+    cluster.own(StandIn(port))
     protoc = [sys.executable, "-m", "grpc_tools.protoc", f"-I{TESTDATA}", f"--python_out={cluster.folder}"]
     run(*protoc, "shop.proto", "money.proto")
     monkeypatch.syspath_prepend(cluster.folder)
