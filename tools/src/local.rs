@@ -38,7 +38,7 @@ pub use admin::Page;
 pub use bring::{Brought, clear, start};
 pub(crate) use bring::{Stopped, Until, check_stopped, restart_node, stop};
 pub(crate) use change::{NewNode, add_node, begun_node, end_node, make_node, replace_node};
-pub(crate) use kafka::PARTITIONER;
+pub(crate) use kafka::{JAVA_TIMEOUTS, PARTITIONER, TIMEOUTS};
 pub use layout::{Layout, Shape};
 pub(crate) use ports::is_remote;
 pub use ports::{NodeAddresses, PORTS, free_block_in};

@@ -9,6 +9,7 @@ from system.harness import install
 class Feature(enum.StrEnum):
     ADDED_PARTITIONS = "switch to added partitions"
     ADMINISTRATION = "administration"
+    EARLY_OFFSETS = "offsets in a transaction before its commit"
     GROUPS = "consumer groups"
     HEADER_ORDER = "an order between header names"
     IDEMPOTENCE = "idempotence"
@@ -45,6 +46,9 @@ CLIENTS = [
     Client("rskafka", install.rust, "rskafka", lacks=RSKAFKA_LACKS),
     Client("java", install.java, "ApacheClient"),
     Client("java-kip-848", install.java, "ApacheClient", "-Dgroup.protocol=consumer"),
+    Client("franz-go", install.go, "franz-go", lacks=[F.EARLY_OFFSETS]),
+    Client("sarama", install.go, "sarama", lacks=[F.EARLY_OFFSETS]),
+    Client("kafka-go", install.go, "kafka-go", lacks=[F.IDEMPOTENCE, F.TRANSACTIONS]),
 ]
 SHARE_CLIENTS = [
     Client("confluent-kafka", install.python, "confluent_share.py", lacks=[F.RECORD_LIMIT, F.RENEW]),

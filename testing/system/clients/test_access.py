@@ -4,15 +4,20 @@ import json
 
 import pytest
 
+from system.clients.features import CLIENTS, Client
+from system.harness import install
 from system.harness.driver import ClientError, Driver
 from system.harness.network import free_ports, metric
 from system.harness.processes import in_parallel
 
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
 PASSWORD = "open sesame"
+# Regression: before release 1.41, sarama used SaslHandshake 0 by default, and the node refused that version.
+OLD_HANDSHAKE = Client("sarama-handshake-0", lambda: [*install.go("sarama"), "-sasl-handshake=0"])
 
 
 @pytest.mark.quick
+@pytest.mark.clients([*CLIENTS, OLD_HANDSHAKE])
 def test_access(cluster, client):
     """A user needs permissions and the right password, and logs in by each mechanism."""
     folder, line, [port] = cluster.folder, client.line(), free_ports(1)

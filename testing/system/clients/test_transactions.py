@@ -94,7 +94,7 @@ def test_process(run, history):
     Processor(history, "shared", sent.topic).finish(sent)
 
 
-@pytest.mark.needs(Feature.STABLE_OFFSETS)
+@pytest.mark.needs(Feature.STABLE_OFFSETS, Feature.EARLY_OFFSETS)
 def test_handover(run, history):
     """Partitions move while their offsets are in an open transaction. The next member waits for its outcome."""
     sent = inputs(run)

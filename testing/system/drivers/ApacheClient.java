@@ -61,6 +61,8 @@ public final class ApacheClient {
 
     private ApacheClient(String[] arguments) throws IOException {
         connection.put("bootstrap.servers", arguments[0]);
+        JsonNode settings = JSON.readTree(System.getenv().getOrDefault("KAFKA_SETTINGS", "{}"));
+        settings.properties().forEach(setting -> connection.put(setting.getKey(), setting.getValue().asText()));
         if (arguments.length > 1) {
             JsonNode login = JSON.readTree(new File(arguments[1]));
             connection.putAll(login(login));

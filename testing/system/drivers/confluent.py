@@ -1,6 +1,8 @@
 """Driver for confluent-kafka. `serve` describes the commands."""
 
 import itertools
+import json
+import os
 import sys
 import threading
 import time
@@ -8,6 +10,9 @@ import time
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from serve import CHECK_SECONDS, POLL_MS, RECONNECT_MS, SECONDS_MAX, ZERO_KEY, Member, decode, encode, login, serve
+
+# By default, librdkafka waits a minute for a silent node.
+SEND_SECONDS_MAX = 100
 
 
 def end_of(consumer, partition):
@@ -67,7 +72,7 @@ class Client:
     def __init__(self, servers, login, settings):
         # For members of consumer groups.
         self.settings = settings
-        self.servers = {"bootstrap.servers": servers}
+        self.servers = {"bootstrap.servers": servers} | json.loads(os.environ.get("KAFKA_SETTINGS", "{}"))
         if login:
             self.servers |= {
                 "security.protocol": "SASL_SSL",
@@ -103,7 +108,7 @@ class Client:
                 on_delivery=lambda error, _: failed.append(error) if error else None,
             )
             producer.poll(0)
-        left = producer.flush(SECONDS_MAX)
+        left = producer.flush(SEND_SECONDS_MAX)
         assert not failed and not left, (failed[:3], left)
 
     def stream(self, topic, plan, pause_ms):

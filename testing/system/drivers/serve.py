@@ -46,6 +46,8 @@ The drivers for confluent-kafka and Java have four more commands, for `test_lead
 | `finish` | | ends the stream and waits for all reports. Returns the delivered values, and the errors |
 | `offsets` | | after `finish`: the acknowledged offset of each delivered value |
 
+The driver for sarama has the first three of them, for `test_retries.py`.
+
 The drivers for confluent-kafka and kafka-python have the command `rebalances`, for `test_rolling_restart.py`. It
 returns how often the client has told the member that it gets or loses partitions.
 
@@ -57,6 +59,8 @@ A record is a list of key, value and headers. Keys and values are texts or null.
 The first argument of a driver has the addresses of the brokers. If there is a second one, it names a
 JSON file with `ca`, `mechanism`, `user` and `password`: the client uses TLS, verifies the host names
 of the brokers, and logs in. For OAUTHBEARER the file also has `token_url`, where user and password get a token.
+
+The drivers for confluent-kafka and Java give all their clients the settings in the variable `KAFKA_SETTINGS`, an object of JSON.
 """
 
 import base64

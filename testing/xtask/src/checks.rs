@@ -17,7 +17,7 @@ use crate::steps::GATE_TEST_SEED;
 const LAST_RELEASE: &str = "046db4345a1f639a9f6f849a5ebdcb0d49507b79";
 
 const PYTHON: &[Package] = &[debian::PYTHON];
-const JAVA: &[Package] = &[debian::PYTHON, debian::JDK];
+const JAVA: &[Package] = &[debian::PYTHON, debian::JDK, debian::MAVEN];
 const NAMESPACES: &[Package] = &[debian::PYTHON, debian::IP, debian::NFT];
 
 /// The checks that each change must pass. Fast ones come first.
@@ -66,8 +66,9 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::new("disasters", format!("disaster --seeds {}", seeds(40))),
         Step::new("chaos", format!("chaos --seed {seed}")),
         Step::new("upgrade", format!("upgrade --from {LAST_RELEASE}")).needs(PYTHON),
-        Step::task("kafka-clients").needs(JAVA).needs(&[debian::KCAT, debian::NPM, debian::JETTY]),
+        Step::task("kafka-clients").needs(JAVA).needs(&[debian::KCAT, debian::NPM]),
         Step::new("kafka-leader-changes", format!("kafka-leader-changes --seed {seed}")).needs(JAVA),
+        Step::task("kafka-silent-leader").needs(JAVA).needs(&[debian::IP]),
         Step::task("kafka-rolling-restart").needs(PYTHON),
         Step::task("kafka-suite").needs(&[debian::PYTHON, debian::NPM]).needs(debian::LIBRDKAFKA_BUILD),
         Step::task("mirror").needs(JAVA).needs(&[debian::NPM]),
@@ -83,7 +84,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::new("encryption", format!("encryption --seed {seed}")).needs(PYTHON),
         Step::task("scale-out").needs(PYTHON),
         Step::task("three-machines").needs(NAMESPACES).needs(&[debian::KCAT]),
-        Step::task("zones").needs(NAMESPACES).needs(&[debian::JDK]),
+        Step::task("zones").needs(NAMESPACES).needs(JAVA),
         Step::task("helm").needs(&[debian::PYTHON, debian::IP, debian::OPENSSL]),
         Step::new("queue-jobs", format!("queue-jobs --seed {seed}")).needs(JAVA),
         Step::task("links").needs(&[debian::PYTHON, debian::IP]),

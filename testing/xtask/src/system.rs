@@ -54,6 +54,7 @@ const fn task(name: &'static str, kind: Kind, paths: &'static str, about: &'stat
 pub(crate) const TASKS: &[Task] = &[
     task("kafka-clients", Kind::Parallel(8), "clients", "run real Kafka clients; --quick only those of the gate"),
     task("kafka-leader-changes", Kind::Serial, "kafka/test_leader_changes.py", "change leaders under producers"),
+    task("kafka-silent-leader", Kind::Serial, "kafka/test_silent_leader.py", "drop all packets of a leader under five clients"),
     task("kafka-rolling-restart", Kind::Serial, "kafka/test_rolling_restart.py", "restart nodes under consumer groups"),
     task("kafka-suite", Kind::Parallel(5), "kafka/test_librdkafka.py", "run librdkafka's own tests"),
     task("mirror", Kind::Parallel(4), "mirror", "move clients between two clusters; --quick only the story of the gate"),
@@ -64,7 +65,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("console", Kind::Serial, "console", "test the console in headless Chromium, and save screenshots"),
     task("http-reading", Kind::Serial, "http/test_reading.py", "read and work over HTTP; run schemathesis"),
     task("stores", Kind::Serial, "stores", "archive and restore with real object stores"),
-    task("schemas", Kind::Serial, "schemas", "show and search the records of real serializers; --karapace PYTHON"),
+    task("schemas", Kind::Serial, "schemas", "show and search the records of real serializers"),
     task("certificates", Kind::Serial, "certificates", "revoke certificates and replace both authorities under load"),
     task("tokens", Kind::Serial, "logins/test_tokens.py", "send good and bad tokens over SASL and HTTP"),
     task("logins", Kind::Parallel(3), "logins", "log in six clients, a mirror and Chromium at a real OIDC provider"),

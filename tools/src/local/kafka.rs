@@ -21,6 +21,16 @@ const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 pub(crate) const PARTITIONER: &str =
     "# A key gets the same partition as with Java, HTTP and the Rust client.\npartitioner=murmur2_random\n";
 
+/// Lines for librdkafka, with which it leaves a machine that has stopped answering. By default it waits for a minute.
+///
+/// The time is above the 2 s for which a node lets a request for stable offsets wait. The time to connect keeps its default: it
+/// includes TLS and the login, so a short one would lock distant clients out.
+pub(crate) const TIMEOUTS: &str = "# Leave a silent machine within seconds.\nsocket.timeout.ms=2500\n";
+
+/// The same for Java. Its time to connect covers only TCP, and doubles after each failure, up to the maximum.
+pub(crate) const JAVA_TIMEOUTS: &str = "# Leave a silent machine within seconds.\n\
+    request.timeout.ms=2500\nsocket.connection.setup.timeout.ms=1000\nsocket.connection.setup.timeout.max.ms=2000\n";
+
 /// The section `kafka` of a node's configuration. With `has_tls`, clients need a password, because the
 /// nodes offer no encryption without a login.
 pub(super) fn section(host: Ipv4Addr, has_tls: bool) -> String {
@@ -41,7 +51,7 @@ pub(super) fn make_certificates(dir: &Path) -> Result<()> {
 pub(super) fn write_properties(dir: &Path, servers: &[String], has_tls: bool) -> Result<()> {
     let servers = servers.join(",");
     let mut text = format!(
-        "# Written by `tidelog up`: how Kafka clients reach this cluster.\nbootstrap.servers={servers}\n{PARTITIONER}"
+        "# Written by `tidelog up`: how Kafka clients reach this cluster.\nbootstrap.servers={servers}\n{PARTITIONER}{TIMEOUTS}"
     );
     if has_tls {
         let ca = dir.join(FOLDER).join("ca.pem");

@@ -135,6 +135,8 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
     assert_eq!(value("security.protocol"), Some("SASL_SSL"));
     // Regression: librdkafka 2.16.2 hashes keys with CRC32 by default, so Python and curl sent one key to two partitions.
     assert_eq!(value("partitioner"), Some("murmur2_random"));
+    // Regression: librdkafka waited for a minute after the machine of its leader went silent.
+    assert_eq!(value("socket.timeout.ms"), Some("2500"));
     assert!(std::fs::read(value("ssl.ca.location").unwrap()).unwrap().starts_with(b"-----BEGIN"));
     let mut stream = TcpStream::connect(value("bootstrap.servers").unwrap()).unwrap();
     // A request for the versions of all APIs, which needs no login.

@@ -31,6 +31,7 @@ use tidelog_kafka_client::{Properties, Security};
 use super::picture;
 use crate::error::{CliError, Result};
 use crate::files;
+use crate::local::{JAVA_TIMEOUTS, PARTITIONER, TIMEOUTS};
 use crate::output::{Output, warn};
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Kafka;
@@ -87,8 +88,12 @@ fn security(path: &Path) -> Result<Security> {
         .map_err(|problem| CliError::ClientProperties { path: path.to_owned(), problem })?;
     // As in Kafka's tools, the command line has the servers.
     properties.remove("bootstrap.servers");
-    // The benchmark names its partitions, and our own files have this key.
-    properties.remove("partitioner");
+    // Our own files have these keys. The benchmark names its partitions, and has its own timeouts.
+    for line in [PARTITIONER, TIMEOUTS, JAVA_TIMEOUTS].concat().lines() {
+        if let Some((key, _)) = line.split_once('=') {
+            properties.remove(key);
+        }
+    }
     let ignored = properties.remaining();
     if !ignored.is_empty() {
         warn(&format!("{}: the benchmark ignores {}", path.display(), ignored.join(", ")));

@@ -28,7 +28,7 @@ use super::bundle::{Bundle, FIRST_USERS, HOST_FILES, NODE_FILES};
 use crate::commands::certs::{self, read_authority, write_authority, write_pair};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
-use crate::local::PARTITIONER;
+use crate::local::{JAVA_TIMEOUTS, PARTITIONER, TIMEOUTS};
 use crate::master_keys;
 use crate::output::Output;
 use crate::profiles::{self, ADMIN_PORT, NATIVE_PORT, Profiles};
@@ -383,11 +383,11 @@ fn write_kafka_settings(dir: &Path, site: &Site, password: &str) -> Result<()> {
     let ca = dir.join(KAFKA_CA).join("ca.pem");
     let ca = ca.display();
     let plain = format!(
-        "{shared}{PARTITIONER}sasl.username={ADMIN}\nsasl.password={password}\nssl.ca.location={ca}\n"
+        "{shared}{PARTITIONER}{TIMEOUTS}sasl.username={ADMIN}\nsasl.password={password}\nssl.ca.location={ca}\n"
     );
     files::replace(&dir.join("kafka.properties"), &plain, Access::Owner)?;
     let java = format!(
-        "{shared}sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \
+        "{shared}{JAVA_TIMEOUTS}sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \
          username=\"{ADMIN}\" password=\"{password}\";\nssl.truststore.type=PEM\nssl.truststore.location={ca}\n"
     );
     files::replace(&dir.join("kafka-java.properties"), &java, Access::Owner)
