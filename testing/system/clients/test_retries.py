@@ -36,7 +36,7 @@ def test_true_retries(run):
 
 @pytest.mark.clients(SARAMAS)
 @pytest.mark.kills
-def test_refused_batches(run):
+def test_refused_batches(run, client):
     """Regression: after a failed batch, sarama 1.60 gave other records an epoch and sequences that it had used. The
     node took them for a retry, so it acknowledged them and dropped them.
 
@@ -62,3 +62,5 @@ def test_refused_batches(run):
     assert any("too large" in cause for cause in causes), "no batch was refused"
     lost = set(delivered) - set(cluster.values(run.topic))
     assert not lost, f"{len(lost)} of {len(delivered)} acknowledged records are in no log"
+    has_reused_sequences = any("failed the validation" in cause for cause in causes)
+    assert has_reused_sequences == (client.name == "sarama-1.60"), "only that release sends other records as a retry"
