@@ -12,6 +12,7 @@
 //! | `copier` | the leader of each log | fetches and copies records |
 //! | `sync` | the leader of the meta group | topics, settings, group offsets and ACLs |
 //! | `plan`, `lifecycle`, `adoption` | any node | what would go wrong; create, pause, copy anew and delete |
+//! | `protection` | any node | where a copy is less protected than its source |
 //! | `copies`, `status` | any node | what each leader knows; the same for the whole cluster |
 //! | `promotion`, `watch` | the leader of the meta group | makes channels writable; finds later records at the source |
 //! | `jobs`, `verify`, `tail` | the leader of each log | long work for a command: compares both sides; sends records back |
@@ -27,6 +28,7 @@ mod jobs;
 mod lifecycle;
 mod plan;
 mod promotion;
+mod protection;
 #[cfg(test)]
 mod scripted;
 mod service;

@@ -29,6 +29,7 @@ pub(crate) async fn plan(mirrors: &Mirrors, name: &str, spec: &MirrorSpec, adopt
     let mut plan = checked_plan(mirrors, name, spec, adopt).await?;
     if adopt && !plan.is_blocked() {
         let found = adoption::find(mirrors, &mirrors.client(name, Some(&plan.cluster_id)), spec).await?;
+        crate::plan::note_adoption(&mut plan, &mirrors.catalogue(), name, Some(&found.names));
         plan.warnings.extend(found.refused);
     }
     Ok(MirrorAnswer::Plan(Box::new(plan)))
@@ -63,11 +64,13 @@ pub(crate) async fn create(
     spec: MirrorSpec,
     adopt: bool,
 ) -> Answered {
-    let plan = checked_plan(mirrors, name, &spec, adopt).await?;
+    let mut plan = checked_plan(mirrors, name, &spec, adopt).await?;
+    let adopts_rules = adopt && spec.acls;
     let (created, mut found) = (!plan.is_blocked(), adoption::Found::default());
     if created && adopt {
         let client = mirrors.client(name, Some(&plan.cluster_id));
         found = adoption::find(mirrors, &client, &spec).await?;
+        crate::plan::note_adoption(&mut plan, &mirrors.catalogue(), name, Some(&found.names));
         Box::pin(crate::sync::yield_commits(mirrors, &client, &spec, &found.names)).await.map_err(refused)?;
     }
     if created {
@@ -80,6 +83,9 @@ pub(crate) async fn create(
             MirrorChange::Create { spec, cluster_id, paused: false, adopted: found.channels },
         )
         .await?;
+    }
+    if created && adopts_rules {
+        Box::pin(crate::sync::rules::adopt(mirrors, caller, name)).await?;
     }
     let (adopted, not_adopted) = (found.names.into_iter().collect(), found.refused);
     Ok(MirrorAnswer::Created(Box::new(MirrorCreation { created, plan, adopted, not_adopted })))

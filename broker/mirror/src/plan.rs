@@ -1,25 +1,37 @@
 //! The plan: what a new mirror would copy, and what would go wrong. It changes nothing on either side.
 //!
 //! It uses the translations of `sync`, so it lists exactly what that would leave out. A *blocker* is something that the
-//! mirror should copy and cannot. A *warning* is left out on purpose, or cannot be known.
+//! mirror should copy and cannot. A *warning* is left out on purpose, or cannot be known. Each topic, group and
+//! user also gets a *verdict*: whether it will work after a promotion.
 //!
 //! | file | checks |
 //! |---|---|
 //! | this one | topics, names, settings and permissions |
-//! | `readers` | groups, ACLs and users |
+//! | `readers` | groups |
+//! | `access` | users, ACLs, encryption and revocations |
+//! | `deadline` | the time for the first copy of compacted topics |
+//! | `omissions` | what the mirror does not copy |
 //! | `capacity` | limits, disks, and the way from each node to each broker |
 
+mod access;
 mod capacity;
+mod deadline;
+mod omissions;
 mod readers;
+mod verdicts;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_messages::access::Operation;
 use tidelog_messages::kafka::{ApiKey, MetadataRequest, bindings};
-use tidelog_messages::protocol::{ErrorReply, MirrorPlan, MirrorSpec, PlannedTopic, matches_pattern};
+use tidelog_messages::protocol::{
+    ErrorReply, MirrorPlan, MirrorSpec, PlanOutcome, PlanSubject, PlannedTopic, matches_pattern,
+};
 use tidelog_state::channels::check_name;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::codes::Coded as _;
 
 use crate::source::{Client, Metadata};
 use crate::sync::problem::{Problem, Problems};
@@ -28,6 +40,8 @@ use crate::sync::visibility::Sizes;
 use crate::sync::{settings, visibility};
 use crate::{Mirrors, refused};
 pub(crate) use capacity::probe;
+use deadline::FirstCopy;
+use verdicts::Verdicts;
 
 /// For each API and its first useful version: what a source without it does not tell, and the consequence.
 const OPTIONAL: [(ApiKey, i16, &str, &str); 5] = [
@@ -74,7 +88,9 @@ struct Planner<'a> {
     /// The free bytes of each node that has answered.
     disks: Vec<u64>,
     plan: MirrorPlan,
+    /// Those that are not about a single topic, group or user.
     problems: Problems,
+    verdicts: Verdicts,
 }
 
 /// Makes the plan. With `adopt`, a read-only channel does not take the name of its topic.
@@ -93,8 +109,19 @@ pub(crate) async fn plan(
     let plan = MirrorPlan { cluster_id, brokers, ..MirrorPlan::default() };
     mirrors.broker.catch_up_catalogue().await;
     let (catalogue, problems) = (mirrors.catalogue(), Problems::default());
-    let mut planner =
-        Planner { mirrors, name, spec, client, metadata, catalogue, disks: Vec::new(), plan, problems };
+    let verdicts = Verdicts::default();
+    let mut planner = Planner {
+        mirrors,
+        name,
+        spec,
+        client,
+        metadata,
+        catalogue,
+        disks: Vec::new(),
+        plan,
+        problems,
+        verdicts,
+    };
     // Each further question to a broker that this node does not reach would wait for a timeout.
     let reaches_all = Box::pin(planner.check_nodes()).await;
     let sizes = match reaches_all {
@@ -104,13 +131,43 @@ pub(crate) async fn plan(
     planner.list_topics(&sizes, adopt);
     planner.check_capacity();
     Box::pin(planner.check_source(&sizes)).await;
-    Box::pin(planner.check_settings()).await;
+    Box::pin(planner.check_settings(&sizes)).await;
     if reaches_all {
         Box::pin(planner.check_groups()).await;
     }
-    Box::pin(planner.check_access()).await;
-    let Problems { failures: blockers, warnings } = planner.problems;
-    Ok(MirrorPlan { blockers, warnings, ..planner.plan })
+    Box::pin(planner.check_access(reaches_all)).await;
+    Box::pin(planner.check_protection()).await;
+    Box::pin(planner.list_omissions(reaches_all)).await;
+
+    let (verdicts, Problems { failures: blockers, warnings }) = planner.verdicts.finish(planner.problems);
+    let mut plan = MirrorPlan { blockers, warnings, verdicts, ..planner.plan };
+    if adopt && plan.is_blocked() {
+        note_adoption(&mut plan, &planner.catalogue, name, None);
+    }
+    Ok(plan)
+}
+
+/// Lowers the verdicts of the topics whose channels the mirror `name` would have to adopt, unless they are among the `adopted`.
+/// That is `None` if nobody has compared the channels.
+pub(crate) fn note_adoption(
+    plan: &mut MirrorPlan,
+    catalogue: &Catalogue,
+    name: &str,
+    adopted: Option<&BTreeSet<String>>,
+) {
+    for verdict in plan.verdicts.iter_mut().filter(|verdict| verdict.subject == PlanSubject::Topic) {
+        let Some(channel) = catalogue.channel(&verdict.name).filter(|channel| channel.is_live()) else {
+            continue;
+        };
+        let is_own = catalogue.link(channel.generation).is_some_and(|link| link.mirror == name);
+        let (outcome, why) = match adopted {
+            _ if is_own => continue,
+            Some(names) if names.contains(&verdict.name) => continue,
+            Some(_) => (PlanOutcome::WillNotWork, "its channel differs, and is not adopted"),
+            None => (PlanOutcome::Unknown, "its channel is not compared yet"),
+        };
+        verdicts::lower(verdict, outcome, Problem::Taken { topic: verdict.name.clone() }.code(), why);
+    }
 }
 
 impl Planner<'_> {
@@ -119,11 +176,15 @@ impl Planner<'_> {
             if topic.is_internal || !self.spec.has_topic(name) {
                 continue;
             }
+            let mut verdict = self.verdicts.topic(name);
             if let Err(reason) = check_name(name) {
-                self.problems.fail(Problem::not_stored(format!("channel {}", quoted(name)), reason));
+                let problem = Problem::not_stored(format!("channel {}", quoted(name)), reason);
+                verdict.block("no channel can have its name", problem);
                 continue;
             }
-            self.problems.check(self.client.check(ApiKey::Metadata, &quoted(name), topic.error_code));
+            if let Err(error) = self.client.check(ApiKey::Metadata, &quoted(name), topic.error_code) {
+                verdict.block("the source does not describe it", error);
+            }
             let is_taken =
                 self.catalogue.channel(name).filter(|channel| channel.is_live()).is_some_and(|channel| {
                     let is_own =
@@ -131,7 +192,7 @@ impl Planner<'_> {
                     !(is_own || adopt && channel.settings.is_read_only())
                 });
             if is_taken {
-                self.problems.fail(Problem::Taken { topic: name.clone() });
+                verdict.block("a channel has its name", Problem::Taken { topic: name.clone() });
             }
             let sizes = sizes.get(name).filter(|sizes| sizes.len() >= topic.partitions.len());
             let bytes = sizes.map(|sizes| sizes.values().copied().fold(0, u64::saturating_add));
@@ -156,6 +217,16 @@ impl Planner<'_> {
             let version = self.problems.check(self.client.version(None, api).await);
             if is_used && version.is_some_and(|version| version < Some(first)) {
                 self.problems.warn(Problem::Unknown { what, consequence });
+                if api == ApiKey::DescribeConfigs {
+                    for topic in &self.plan.topics {
+                        let why = "its settings are unknown";
+                        self.verdicts.topic(&topic.name).note(
+                            PlanOutcome::Unknown,
+                            Some(Problem::UNKNOWN),
+                            why,
+                        );
+                    }
+                }
             }
         }
         if self.problems.check(visibility::check_cluster(&self.client).await) == Some(false) {
@@ -174,22 +245,40 @@ impl Planner<'_> {
             let is_denied = allowed >= 0 && allowed & (1 << bindings::number(Operation::Read)) == 0;
             hidden.extend(topic.name.filter(|name| is_denied && self.has_topic(name)));
         }
-        hidden.into_iter().for_each(|topic| self.problems.fail(Problem::Hidden { topic }));
+        for topic in hidden {
+            let problem = Problem::Hidden { topic: topic.clone() };
+            self.verdicts.topic(&topic).block("the mirror's user may not read it", problem);
+        }
     }
 
-    async fn check_settings(&mut self) {
+    async fn check_settings(&mut self, sizes: &Sizes) {
+        let first_copy = FirstCopy::of(self, sizes);
         let names: Vec<String> = self.plan.topics.iter().map(|topic| topic.name.clone()).collect();
         for names in names.chunks(TOPICS_AT_ONCE) {
             let Some(found) = self.problems.check(settings::read(&self.client, names).await) else { return };
             for (name, wanted) in found {
-                let Some(wanted) = self.problems.check(wanted) else { continue };
-                wanted.problems(&name).into_iter().for_each(|problem| self.problems.warn(problem));
-                if wanted.is_tiered {
-                    let consequence = "the copies need more disk space than the plan shows";
-                    self.problems
-                        .warn(Problem::Unknown { what: "the size of its tiered storage", consequence });
+                match wanted {
+                    Ok(wanted) => {
+                        self.check_values(&name, &wanted);
+                        self.check_deadline(&first_copy, &name, &wanted.values);
+                    }
+                    Err(error) => {
+                        self.verdicts.topic(&name).block("the source does not tell its settings", error)
+                    }
                 }
             }
+        }
+    }
+
+    fn check_values(&mut self, name: &str, wanted: &settings::Wanted) {
+        let mut verdict = self.verdicts.topic(name);
+        for problem in wanted.problems(name) {
+            verdict.warn(PlanOutcome::Unknown, "a setting is not copied as it is", problem);
+        }
+        if wanted.is_tiered {
+            let consequence = "the copies need more disk space than the plan shows";
+            let problem = Problem::Unknown { what: "the size of its tiered storage", consequence };
+            verdict.warn(PlanOutcome::Unknown, "its size is unknown", problem);
         }
     }
 }

@@ -37,6 +37,7 @@ use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::{GroupId, Term, TimestampMs};
 
 use crate::Mirrors;
+use crate::protection::LocalGroups;
 use crate::source::{Client, Metadata, SourceError};
 pub(crate) use positions::yield_commits;
 use problem::{Problem, Problems};
@@ -68,6 +69,7 @@ struct Memory {
     rounds: u64,
     hides_topics: bool,
     topics: topics::Memory,
+    local_groups: LocalGroups,
     positions: positions::Memory,
 }
 
@@ -172,9 +174,10 @@ async fn compare(
     memory.rounds += 1;
     if is_thorough {
         memory.positions.forget();
+        memory.local_groups = LocalGroups::default();
     }
     Box::pin(topics::sync(&round, &mut memory.topics, problems)).await;
-    Box::pin(rules::sync(&round, problems)).await;
+    Box::pin(rules::sync(&round, &mut memory.local_groups, problems)).await;
     let may_describe = problems.check(visibility::check_cluster(client).await) == Some(true);
     if may_describe && (is_thorough || memory.hides_topics) {
         let hidden = visibility::search(client, &round.metadata, mirror).await;
@@ -206,7 +209,7 @@ pub(crate) async fn finish(
     let round = Round { mirrors, name, mirror, client, metadata, promoted: Some(topics) };
     problems.check(visibility::check_cluster(client).await);
     Box::pin(topics::sync(&round, &mut topics::Memory::default(), &mut problems)).await;
-    Box::pin(rules::sync(&round, &mut problems)).await;
+    Box::pin(rules::sync(&round, &mut LocalGroups::default(), &mut problems)).await;
     memory.positions = positions::Memory::default();
     let hash = Box::pin(positions::finish(&round, &mut problems)).await;
     if problems.failures.is_empty() { Ok(hash) } else { Err(problems.failures) }

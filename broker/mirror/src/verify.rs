@@ -10,10 +10,11 @@
 //!
 //! `rest` compares everything else.
 
-mod acls;
+pub(crate) mod acls;
 mod batches;
 mod groups;
 mod keys;
+mod protection;
 mod rest;
 mod returned;
 #[cfg(test)]

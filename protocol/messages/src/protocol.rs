@@ -37,6 +37,7 @@ mod health;
 mod hello;
 mod keys;
 mod mirror_jobs;
+mod mirror_plans;
 mod mirrors;
 mod outcome;
 mod queues;
@@ -91,6 +92,10 @@ pub use keys::{
 };
 pub use mirror_jobs::{
     JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, TailDestination,
+};
+pub use mirror_plans::{
+    ENCRYPTION_SETTING, PROTECTION_KEY, PlanOmission, PlanOutcome, PlanSubject, PlanVerdict,
+    REVOKED_SETTING_PREFIX,
 };
 pub use mirrors::{
     CopyInfo, CopyState, FAILOVER_GAP, MIRROR_PATTERNS_MAX, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorConcern,

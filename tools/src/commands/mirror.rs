@@ -53,7 +53,7 @@ async fn plan(definition: Definition, client: &Client, output: &Output) -> Resul
     let plan =
         progress::during("asking the source", client.plan_mirror(name.clone(), spec, definition.adopt))
             .await?;
-    let verdict = if plan.is_blocked() { "" } else { "\nnothing forbids this mirror; nothing was changed" };
+    let verdict = if plan.is_blocked() { String::new() } else { format!("\n{}", text::conclusion(&plan)) };
     output.show(&format!("{}{verdict}", text::plan(&plan)), &json!(plan));
     if plan.is_blocked() { Err(CliError::MirrorBlocked { name }) } else { Ok(()) }
 }

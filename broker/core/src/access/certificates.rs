@@ -102,6 +102,15 @@ impl<'a> Access<'a> {
         Ok(Answer::Revocations { revoked, current })
     }
 
+    /// Whether the cluster encrypts at rest, and its revoked certificates. A mirror compares them with its own.
+    ///
+    /// # Errors
+    /// The client may not describe the cluster, or this node cannot confirm that it has the newest catalogue.
+    pub async fn protection(self) -> Result<(bool, Vec<CertificateId>), BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::Describe).await?;
+        Ok((catalogue.master_key().is_some(), catalogue.revoked().keys().copied().collect()))
+    }
+
     pub(super) fn certificate_status(self) -> Result<CertificateStatus, BrokerError> {
         self.context.check_cluster(Operation::Describe)?;
         let credentials = self.shared.credentials.get();

@@ -5,6 +5,7 @@ use tidelog_messages::protocol::{ErrorReply, JobOutcome, MIRROR_PROBLEMS_MAX, Re
 use tidelog_wire::codes::Coded;
 
 use crate::source::SourceError;
+use crate::sync::problem::Problem;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 pub(crate) enum JobError {
@@ -48,6 +49,8 @@ pub(crate) enum JobError {
     #[error(transparent)]
     Source(#[from] SourceError),
     #[error(transparent)]
+    Unprotected(Problem),
+    #[error(transparent)]
     Local(#[from] ErrorReply),
 }
 
@@ -70,7 +73,7 @@ impl JobError {
     /// Makes this error a part of a result.
     pub(crate) fn add_to(&self, outcome: &mut JobOutcome, messages: &mut Vec<String>) {
         let own = match self {
-            Self::Differs { .. } | Self::OtherState { .. } => JobOutcome::Different,
+            Self::Differs { .. } | Self::OtherState { .. } | Self::Unprotected(_) => JobOutcome::Different,
             Self::Behind { .. } | Self::TailOpen { .. } | Self::BehindPromotion { .. } => JobOutcome::Behind,
             Self::Unreadable { .. }
             | Self::Gone { .. }

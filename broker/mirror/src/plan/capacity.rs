@@ -88,8 +88,13 @@ impl Planner<'_> {
         let mut new = self.plan.topics.clone();
         new.retain(|topic| self.catalogue.channel(&topic.name).is_none());
         for topic in &new {
-            let what = format!("partitions for {}", quoted(&topic.name));
-            self.check_limit(&what, topic.partitions.into(), 0, PARTITIONS_PER_CHANNEL_MAX.into());
+            let needed = u64::from(topic.partitions);
+            let available = u64::from(PARTITIONS_PER_CHANNEL_MAX);
+            if needed > available {
+                let what = format!("partitions for {}", quoted(&topic.name));
+                let problem = Problem::Limit { what, needed, available };
+                self.verdicts.topic(&topic.name).block("it has too many partitions", problem);
+            }
         }
         self.check_limit(
             "channels",

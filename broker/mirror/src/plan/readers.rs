@@ -1,25 +1,21 @@
-//! What the clients of the source would find here: their groups, their permissions and their users.
+//! Whether the groups of the source can continue here.
 
 use std::collections::BTreeSet;
+use std::slice;
 
-use tidelog_messages::access::{Effect, Principal};
-use tidelog_messages::kafka::DescribeUserScramCredentialsRequest;
-use tidelog_state::access::ACLS_MAX;
-use tidelog_state::cluster::events::quoted;
+use tidelog_messages::protocol::PlanOutcome;
 use tidelog_state::groups::{CLAIMS_MAX, CONSUMER_GROUPS_MAX, METADATA_BYTES_MAX};
 use tidelog_state::queues::SHARE_GROUPS_MAX;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::lengths::wide;
 
 use super::Planner;
-use crate::source::{SourceError, printable};
+use crate::protection::LocalGroups;
+use crate::source::printable;
 use crate::sync::groups::{Group, Kind, Listing, Offsets};
-use crate::sync::problem::Problem;
+use crate::sync::problem::{Problem, Problems};
 use crate::sync::queues;
-use crate::sync::rules::{Scope, fences};
-
-/// So many missing users are in one warning.
-const USERS_PER_WARNING: usize = 20;
+use crate::sync::rules::Scope;
 
 impl Planner<'_> {
     /// Lists the groups with offsets in the planned topics.
@@ -28,18 +24,31 @@ impl Planner<'_> {
         else {
             return;
         };
-        let found = listing.offsets(&self.client, false).await;
-        for (group, offsets) in found {
-            let mut offsets = self.problems.check(offsets).unwrap_or_default();
-            offsets.retain(|((topic, _), _)| self.has_topic(topic));
-            if !offsets.is_empty() {
-                self.add_group(group, &offsets);
+        let mut others = BTreeSet::new();
+        for (group, offsets) in listing.offsets(&self.client, false).await {
+            match offsets {
+                Ok(offsets) if offsets.iter().any(|((topic, _), _)| self.has_topic(topic)) => {
+                    self.check_protocol(group);
+                    self.check_topics_of(group, &offsets);
+                    self.add_group(group, &offsets);
+                }
+                Ok(offsets) => {
+                    // A group that has not committed yet may read any topic.
+                    if offsets.is_empty() {
+                        self.check_protocol(group);
+                    }
+                    others.insert(group.name.clone());
+                }
+                Err(error) => {
+                    self.verdicts.group(&group.name).block("the source does not tell its offsets", error)
+                }
             }
         }
+        self.omit("groups without offsets in these topics", Some(others), "they begin anew here");
         self.plan.groups.sort_unstable();
         self.plan.share_groups.sort_unstable();
-        queues::read(self.mirrors, &self.client, self.spec, &self.plan.share_groups, &mut self.problems)
-            .await;
+        Box::pin(self.check_share_settings()).await;
+        Box::pin(self.check_local_names()).await;
 
         let catalogue = self.mirrors.catalogue();
         let new = self.plan.groups.iter().filter(|name| catalogue.claim(name).is_none()).count();
@@ -51,22 +60,54 @@ impl Planner<'_> {
         self.check_limit("share groups", wide(new), wide(shared.iter().len()), wide(SHARE_GROUPS_MAX));
     }
 
+    fn check_protocol(&mut self, Group { name, is_streams, .. }: &Group) {
+        if *is_streams {
+            let result = "it uses `group.protocol=streams`, which tidelog lacks; start its application here with \
+                          `group.protocol=classic`, which continues at the copied offsets";
+            let problem = Problem::Group { group: name.clone(), result };
+            self.verdicts.group(name).warn(PlanOutcome::WillNotWork, "it uses the streams protocol", problem);
+        }
+    }
+
+    /// A group works only as well as the topics that it reads.
+    fn check_topics_of(&mut self, Group { name, .. }: &Group, offsets: &Offsets) {
+        let topics: BTreeSet<&str> = offsets.iter().map(|((topic, _), _)| topic.as_str()).collect();
+        for topic in topics {
+            if self.has_topic(topic) {
+                let (outcome, code) = self.verdicts.topic(topic).outcome();
+                if outcome != PlanOutcome::Works {
+                    self.verdicts.group(name).note(outcome, code, &printable(&format!("it reads `{topic}`")));
+                }
+            } else if self.metadata.topics.contains_key(topic) && self.catalogue.channel(topic).is_none() {
+                let result = "it also has offsets in topics that this cluster will lack; if it still reads them, widen `--topics`";
+                let problem = Problem::Group { group: name.clone(), result };
+                self.verdicts.group(name).warn(PlanOutcome::Unknown, "it also reads other topics", problem);
+            }
+        }
+    }
+
     fn add_group(&mut self, Group { name, kind, .. }: &Group, offsets: &Offsets) {
         let problem = |result| Problem::Group { group: name.clone(), result };
         let is_shared_here = self.catalogue.share_groups().has_subscribed(name);
+        let mut planned = offsets.iter().filter(|((topic, _), _)| self.has_topic(topic));
+        let has_long_metadata =
+            planned.any(|(_, at)| at.as_ref().is_ok_and(|at| at.metadata.len() > METADATA_BYTES_MAX));
+        let mut verdict = self.verdicts.group(name);
         if !(1..=TEXT_BYTES_MAX).contains(&name.len()) {
-            self.problems.fail(problem("a name has 1 to 255 bytes here; leave it out of `--groups`"));
+            let problem = problem("a name has 1 to 255 bytes here; leave it out of `--groups`");
+            verdict.block("no group can have its name here", problem);
         }
-        if offsets.iter().any(|(_, at)| at.as_ref().is_ok_and(|at| at.metadata.len() > METADATA_BYTES_MAX)) {
-            self.problems
-                .fail(problem("a commit has more than 4096 bytes of metadata; leave it out of `--groups`"));
+        if has_long_metadata {
+            let problem =
+                problem("a commit has more than 4096 bytes of metadata; leave it out of `--groups`");
+            verdict.block("a commit is too large", problem);
         }
         if *kind == Kind::Consumer {
             self.plan.groups.push(printable(name));
             if is_shared_here {
-                self.problems.fail(problem(
-                    "a share group of this cluster has its name; delete that, or change `--groups`",
-                ));
+                let problem =
+                    problem("a share group of this cluster has its name; delete that, or change `--groups`");
+                verdict.block("a share group has its name", problem);
             }
             return;
         }
@@ -76,52 +117,48 @@ impl Planner<'_> {
              letters at the source",
         ));
         if !is_shared_here && self.catalogue.claim(name).is_some() {
-            self.problems
-                .warn(problem("it cannot be copied while a consumer group of this cluster has its name"));
+            let problem = problem("it cannot be copied while a consumer group of this cluster has its name");
+            verdict.warn(PlanOutcome::WillNotWork, "a consumer group has its name", problem);
         }
     }
 
-    pub(super) async fn check_access(&mut self) {
-        // Only users with SCRAM have a list. The ACLs name the others.
-        let listed = self.client.ask(None, DescribeUserScramCredentialsRequest { users: None }).await;
-        let mut users: BTreeSet<String> =
-            listed.unwrap_or_default().results.into_iter().map(|one| one.user).collect();
-        let acls = match self.client.acls().await {
-            Ok(Some(acls)) => acls,
-            Err(SourceError::Unsupported { .. }) => Vec::new(),
-            Ok(None) | Err(_) if !self.spec.acls => Vec::new(),
-            Ok(None) => {
-                let consequence = "it has no access control; allow your clients with `tidelog acl add`";
-                return self.problems.warn(Problem::Unknown { what: "any ACLs", consequence });
+    async fn check_local_names(&mut self) {
+        let mut others = Scope::of(&self.catalogue, self.name, self.spec, &self.metadata.cluster_id).others;
+        others.retain(|name| !self.has_topic(name));
+        let planned: BTreeSet<String> =
+            self.plan.groups.iter().chain(&self.plan.share_groups).cloned().collect();
+        let is_planned = |name: &str| planned.contains(name);
+        let found = LocalGroups::default().find(self.mirrors, &is_planned, &others).await;
+        for name in self.problems.check(found).unwrap_or_default() {
+            let result = "a group of this cluster has its name and reads other channels, so the two would share their \
+                          members and permissions; rename one, or change `--groups`";
+            let problem = Problem::Group { group: name.clone(), result };
+            self.verdicts.group(&name).warn(PlanOutcome::Unknown, "a local group has its name", problem);
+        }
+    }
+
+    async fn check_share_settings(&mut self) {
+        let groups = self.plan.share_groups.clone();
+        // One request is enough if no group has a problem.
+        let all = self.share_problems(&groups).await;
+        if all.failures.is_empty() && all.warnings.is_empty() {
+            return;
+        }
+        for name in &groups {
+            let Problems { failures, warnings } = self.share_problems(slice::from_ref(name)).await;
+            let mut verdict = self.verdicts.group(name);
+            for problem in failures {
+                verdict.block("its settings cannot be copied", problem);
             }
-            Err(error) => return self.problems.fail(error),
-        };
-        let mut scope = Scope::of(&self.catalogue, self.name, self.spec, &self.metadata.cluster_id);
-        scope.others.retain(|name| !self.has_topic(name));
-        scope.followed.extend(self.plan.topics.iter().map(|topic| topic.name.clone()));
-        scope.groups.extend(self.plan.groups.iter().chain(&self.plan.share_groups).cloned());
-        let translated = scope.translate(&acls);
-        let mut rules = Vec::new();
-        for (key, operations) in &translated.rules {
-            rules.push(printable(&key.with(operations.clone()).to_string()));
-            if let (Effect::Allow, Principal::User(name)) = (key.effect, &key.principal) {
-                users.insert(name.clone());
+            for problem in warnings {
+                verdict.warn(PlanOutcome::Unknown, "a setting is not copied", problem);
             }
         }
-        users.retain(|name| !name.ends_with('*') && self.catalogue.user(name).is_none());
-        for names in users.iter().map(|name| quoted(name)).collect::<Vec<_>>().chunks(USERS_PER_WARNING) {
-            self.problems.warn(Problem::Users { users: names.join(", ") });
-        }
-        if self.spec.acls {
-            let new = translated.rules.keys().filter(|key| !self.catalogue.acls().contains_key(*key)).count();
-            self.check_limit("rules", wide(new), wide(self.catalogue.acls().len()), ACLS_MAX.into());
-            fences(&translated.rules, &translated.rules)
-                .chain(translated.inexact)
-                .for_each(|problem| self.problems.warn(problem));
-            self.plan.rules = rules;
-        } else if let Some((first, others)) = rules.split_first() {
-            let acl = format!("{} (and {} more)", quoted(first), others.len());
-            self.problems.warn(Problem::Rule { acl, reason: "the mirror has no `--acls`".to_owned() });
-        }
+    }
+
+    async fn share_problems(&self, groups: &[String]) -> Problems {
+        let mut problems = Problems::default();
+        Box::pin(queues::read(self.mirrors, &self.client, self.spec, groups, &mut problems)).await;
+        problems
     }
 }

@@ -48,6 +48,7 @@ questions! {
     CreatePartitions CreatePartitionsRequest CreatePartitionsResponse;
     CreateTopics CreateTopicsRequest CreateTopicsResponse;
     DescribeAcls DescribeAclsRequest DescribeAclsResponse;
+    DescribeClientQuotas DescribeClientQuotasRequest DescribeClientQuotasResponse;
     DescribeCluster DescribeClusterRequest DescribeClusterResponse;
     DescribeConfigs DescribeConfigsRequest DescribeConfigsResponse;
     DescribeGroups DescribeGroupsRequest DescribeGroupsResponse;
@@ -59,6 +60,7 @@ questions! {
     InitProducerId InitProducerIdRequest InitProducerIdResponse;
     ListGroups ListGroupsRequest ListGroupsResponse;
     ListOffsets ListOffsetsRequest ListOffsetsResponse;
+    ListTransactions ListTransactionsRequest ListTransactionsResponse;
     Metadata MetadataRequest MetadataResponse;
     OffsetCommit OffsetCommitRequest OffsetCommitResponse;
     OffsetFetch OffsetFetchRequest OffsetFetchResponse;

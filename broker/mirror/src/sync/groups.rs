@@ -33,6 +33,8 @@ pub(crate) struct Group {
     pub(super) address: String,
     /// Empty if no list has told it.
     pub(super) state: String,
+    /// Whether its members use `group.protocol=streams`.
+    pub(crate) is_streams: bool,
 }
 
 /// A committed offset, or the first unfinished offset of a queue.
@@ -57,7 +59,13 @@ impl Group {
     /// A consumer group that no list has.
     pub(super) async fn unlisted(client: &Client, name: &str) -> Result<Self, SourceError> {
         let address = client.coordinator(name).await?;
-        Ok(Self { name: name.to_owned(), kind: Kind::Consumer, address, state: String::new() })
+        Ok(Self {
+            name: name.to_owned(),
+            kind: Kind::Consumer,
+            address,
+            state: String::new(),
+            is_streams: false,
+        })
     }
 
     /// `false` also if the source cannot tell, which the plan says.
@@ -121,7 +129,9 @@ impl Listing {
                     let is_share =
                         group.protocol_type == "share" || group.group_type.eq_ignore_ascii_case("share");
                     let kind = if is_share { Kind::Share } else { Kind::Consumer };
-                    listing.groups.push(Group { name, kind, address, state: group.group_state });
+                    let is_streams =
+                        group.protocol_type == "streams" || group.group_type.eq_ignore_ascii_case("streams");
+                    listing.groups.push(Group { name, kind, address, state: group.group_state, is_streams });
                 }
             }
             Err(SourceError::Unsupported { .. }) => {

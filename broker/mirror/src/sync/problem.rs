@@ -5,6 +5,7 @@ use std::fmt::Display;
 use tidelog_messages::protocol::{MIRROR_PROBLEMS_MAX, MirrorProblem, as_cause};
 use tidelog_state::cluster::events::quoted;
 use tidelog_wire::codes::{Code, Coded};
+use tidelog_wire::ids::CertificateId;
 
 /// Most problems of each kind that are kept.
 const KEPT_MAX: usize = 1000;
@@ -64,7 +65,7 @@ pub(crate) enum Problem {
     Limit { what: String, needed: u64, available: u64 },
     #[error(
         "E2552 this cluster lacks the users {users}, and no mirror copies passwords: add those who log in with one, with \
-         `tidelog user add`"
+         `tidelog user set`"
     )]
     Users { users: String },
     #[error("E2553 node {node} cannot copy from the source: {cause}")]
@@ -86,14 +87,67 @@ pub(crate) enum Problem {
          with `tidelog acl`"
     )]
     Widened { acl: String, rule: String },
+    #[error(
+        "E2590 the first copy of the compacted topic {} needs about {copy_ms} ms at {rate} bytes per second, and may halt after \
+         {deadline_ms} ms: raise its `delete.retention.ms` at the source to more than twice the time of the copy",
+        quoted(topic)
+    )]
+    SlowCopy { topic: String, copy_ms: u64, rate: u64, deadline_ms: u64 },
+    #[error(
+        "E2591 the source has no ACL for {resources}; with `allow.everyone.if.no.acl.found`, each user may use them there, but \
+         only administrators may here: allow their clients with `tidelog acl add`"
+    )]
+    NoAcl { resources: String },
+    #[error(
+        "E2592 this cluster has the rule {rule}, and no ACL of the source allows that on {}: withdraw it with \
+         `tidelog acl remove`, or grant it at the source too",
+        quoted(name)
+    )]
+    Surplus { rule: String, name: String },
+    #[error(
+        "E2593 the ACL {acl} also covers the local groups {groups}, so it is copied only for each other group that exists: \
+         narrow `--groups`, or allow later groups with `tidelog acl add`"
+    )]
+    LocalGroups { acl: String, groups: String },
+    #[error(
+        "E2594 the source encrypts its records at rest, and this cluster stores their copies unencrypted: run \
+         `tidelog keys enable` here, before the first copy"
+    )]
+    NotEncrypted,
+    #[error(
+        "E2595 the source has revoked the certificate {id}, and this cluster has not: run `tidelog certs revoke {id}` here"
+    )]
+    NotRevoked { id: CertificateId },
+    #[error(
+        "E2596 this cluster has the denial {rule}, which stops users that the source allows: if they should work here, withdraw \
+         it with `tidelog acl remove`"
+    )]
+    OwnDenial { rule: String },
 }
 
 impl Problem {
     /// The codes for topics, settings and ACLs that this cluster lacks.
-    pub(crate) const LEFT_OUT: [Code; 5] =
-        [Code::new(2540), Code::new(2541), Code::new(2544), Code::new(2545), Code::new(2557)];
+    pub(crate) const LEFT_OUT: [Code; 6] = [
+        Code::new(2540),
+        Code::new(2541),
+        Code::new(2544),
+        Code::new(2545),
+        Code::new(2557),
+        Code::new(2593),
+    ];
+    /// The code of [`Problem::Rule`].
+    pub(crate) const RULE: Code = Code::new(2545);
+    /// The code of [`Problem::Unknown`].
+    pub(crate) const UNKNOWN: Code = Code::new(2550);
+    /// The code of [`Problem::Users`].
+    pub(crate) const USERS: Code = Code::new(2552);
     /// The code of [`Problem::Fence`].
     pub(crate) const FENCE: Code = Code::new(2556);
+
+    /// The ACL, if this problem is that the mirror leaves one out.
+    pub(crate) fn left_out_acl(&self) -> Option<&str> {
+        if let Self::Rule { acl, .. } = self { Some(acl) } else { None }
+    }
 
     pub(crate) fn not_stored(what: impl Display, cause: impl Display) -> Self {
         Self::NotStored { what: what.to_string(), cause: as_cause(&cause.to_string()) }
@@ -123,7 +177,7 @@ impl Problems {
         result.map_err(|error| self.fail(error)).ok()
     }
 
-    pub(super) fn include(&mut self, other: &Self) {
+    pub(crate) fn include(&mut self, other: &Self) {
         other.failures.iter().for_each(|problem| self.fail(problem));
         other.warnings.iter().for_each(|problem| self.warn(problem));
     }

@@ -1,6 +1,7 @@
 //! Copies ACLs, and never allows more than the source does.
 //!
-//! 1. A rule is narrowed to the mirror's topics and groups. So `*` opens and closes no other channel of this cluster.
+//! 1. A rule is narrowed to the mirror's topics and groups. So `*` opens and closes no other channel of this cluster, and
+//!    none of its [local groups](LocalGroups).
 //! 2. A denial also covers its part of each copied allowance, with the names that do not exist yet.
 //! 3. Where no rule has the same meaning, an allowance is left out, and a denial is widened.
 //! 4. Denials arrive before allowances, and leave after them.
@@ -13,25 +14,32 @@
 //!
 //! Not here: which rules belong to a mirror (`tidelog_state::mirrors`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidelog_broker::Context;
 use tidelog_messages::access::{
     Acl, Attributes, Effect, Operation, Operations, Principal, Resource, ResourceKind, RuleKey,
 };
 use tidelog_messages::kafka::bindings::{self, ALLOW, LITERAL, PREFIXED, WILDCARD};
 use tidelog_messages::kafka::{AclCreation, DescribeAclsResource};
-use tidelog_messages::protocol::{MIRROR_PROBLEMS_MAX, MirrorSpec, matches_pattern};
+use tidelog_messages::protocol::{ErrorReply, MIRROR_PROBLEMS_MAX, MirrorSpec, matches_pattern};
 use tidelog_state::access::{AccessChange, Acls};
-use tidelog_state::cluster::events::quoted;
+use tidelog_state::cluster::events::{listed, quoted};
 use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::groups::is_coordinator_name;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::MirrorChange;
 use tidelog_state::outcome::Outcome;
+use tidelog_wire::codes::{Code, Coded as _};
 use tidelog_wire::ids::{ClusterId, GroupId};
 
 use super::Round;
 use super::problem::{Problem, Problems};
+use crate::protection::LocalGroups;
+use crate::service::named;
 use crate::source::{SourceError, printable};
+use crate::{Mirrors, lifecycle};
 
 /// The rules for the ACLs of a source.
 #[derive(Debug, Default)]
@@ -39,6 +47,15 @@ pub(crate) struct Translated {
     pub(crate) rules: Acls,
     /// The ACLs that are left out or widened.
     pub(crate) inexact: Vec<Problem>,
+    /// Their principals as the source names them, each with the code of its first problem.
+    pub(crate) inexact_for: BTreeMap<String, Option<Code>>,
+}
+
+impl Translated {
+    fn note(&mut self, acl: &AclCreation, problem: Problem) {
+        self.inexact_for.entry(acl.principal.clone()).or_insert_with(|| problem.code());
+        self.inexact.push(problem);
+    }
 }
 
 /// The names that the rules of a mirror may cover.
@@ -50,7 +67,9 @@ pub(crate) struct Scope {
     pub(crate) promoted: BTreeSet<String>,
     /// All other channels of this cluster.
     pub(crate) others: BTreeSet<String>,
+    /// The groups of this cluster that are not local.
     pub(crate) groups: BTreeSet<String>,
+    pub(crate) local_groups: BTreeSet<String>,
     /// The rules that the mirror has copied.
     pub(crate) copied: Acls,
     /// The rules of this cluster. They lack the copied ones that an operator has withdrawn.
@@ -73,16 +92,28 @@ impl Scope {
             names.insert(channel.name.clone());
         }
         let shared = catalogue.share_groups().iter().map(|(name, _)| name);
-        scope.groups.extend(catalogue.claimed_names().chain(shared).map(str::to_owned));
+        let claimed = catalogue.claimed_names().filter(|name| !is_coordinator_name(name));
+        scope.groups.extend(claimed.chain(shared).map(str::to_owned));
         scope
+    }
+
+    /// Takes the local groups out of the mirror's. Until then, a rule for groups may cover too much.
+    pub(crate) async fn find_local_groups(
+        &mut self,
+        mirrors: &Mirrors,
+        known: &mut LocalGroups,
+    ) -> Result<(), ErrorReply> {
+        let matches = |name: &str| self.spec.has_group(name);
+        self.local_groups = Box::pin(known.find(mirrors, &matches, &self.others)).await?;
+        self.groups.retain(|name| !self.local_groups.contains(name));
+        Ok(())
     }
 
     /// The part of `resource` that belongs to the mirror. Where no prefix expresses that, it lists the existing names.
     fn narrow(&self, resource: Resource) -> Vec<Resource> {
-        let none = BTreeSet::new();
         let (patterns, own, others) = match resource.kind {
             ResourceKind::Channel => (&self.spec.topics, &self.followed, &self.others),
-            ResourceKind::ConsumerGroup => (&self.spec.groups, &self.groups, &none),
+            ResourceKind::ConsumerGroup => (&self.spec.groups, &self.groups, &self.local_groups),
             ResourceKind::Transaction | ResourceKind::Cluster => return vec![resource],
         };
         let (kind, mut names) = (resource.kind, BTreeSet::new());
@@ -135,17 +166,25 @@ impl Scope {
     pub(crate) fn translate(&self, acls: &[DescribeAclsResource]) -> Translated {
         let (allowances, denials): (Vec<_>, Vec<_>) =
             bindings_in(acls).partition(|acl| acl.permission_type == ALLOW);
-        let mut all = Translated { rules: self.of_promoted(), inexact: Vec::new() };
+        let mut all = Translated { rules: self.of_promoted(), ..Translated::default() };
         for acl in &allowances {
             let Ok(resource) = bindings::resource(acl) else {
-                all.inexact.push(left_out(acl, "no rule can name its resource"));
+                all.note(acl, left_out(acl, "no rule can name its resource"));
                 continue;
             };
+            let local: Vec<_> = match resource.kind {
+                ResourceKind::ConsumerGroup => covered(&self.local_groups, &resource.name).collect(),
+                ResourceKind::Channel | ResourceKind::Transaction | ResourceKind::Cluster => Vec::new(),
+            };
+            if !local.is_empty() {
+                let groups = listed(local.into_iter().map(quoted));
+                all.note(acl, Problem::LocalGroups { acl: describe(acl), groups });
+            }
             for resource in self.narrow(resource).into_iter().filter(|part| !self.is_promoted(part)) {
                 match self.allowance(acl, resource) {
                     Ok(rule) => self.add(&mut all.rules, rule),
                     Err(reason) => {
-                        all.inexact.push(left_out(acl, reason));
+                        all.note(acl, left_out(acl, reason));
                         break;
                     }
                 }
@@ -159,7 +198,7 @@ impl Scope {
             .collect();
         for acl in &denials {
             if let Err(reason) = self.deny(acl, &allowed, &mut all) {
-                all.inexact.push(left_out(acl, reason));
+                all.note(acl, left_out(acl, reason));
             }
         }
         all
@@ -223,7 +262,7 @@ impl Scope {
         let principal = exact.clone().or_else(|reason| widened_principal(&acl.principal).ok_or(reason))?;
         let denial = rule(acl, Effect::Deny, principal, whole)?;
         if exact.is_err() || bindings::resource(acl).is_err() {
-            all.inexact.push(Problem::Widened { acl: describe(acl), rule: quoted(&denial.to_string()) });
+            all.note(acl, Problem::Widened { acl: describe(acl), rule: quoted(&denial.to_string()) });
         }
         parts.into_iter().for_each(|resource| self.add(&mut all.rules, Acl { resource, ..denial.clone() }));
         Ok(())
@@ -307,12 +346,12 @@ fn includes(wide: &str, narrow: &str) -> bool {
 }
 
 /// What both names of rules cover. That is one of them, or nothing.
-fn common<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
+pub(crate) fn common<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
     if includes(one, other) { Some(other) } else { includes(other, one).then_some(one) }
 }
 
 /// Those of `names` that the name of a rule covers.
-fn covered<'a>(names: &'a BTreeSet<String>, rule: &'a str) -> impl Iterator<Item = &'a str> {
+pub(crate) fn covered<'a>(names: &'a BTreeSet<String>, rule: &'a str) -> impl Iterator<Item = &'a str> {
     let prefix = rule.strip_suffix('*');
     let later = names.range(prefix.unwrap_or(rule).to_owned()..).map(String::as_str);
     later.take_while(move |name| prefix.map_or(*name == rule, |prefix| name.starts_with(prefix)))
@@ -387,7 +426,27 @@ pub(crate) fn fences_of(catalogue: &Catalogue, name: &str) -> Vec<Problem> {
     catalogue.mirror(name).into_iter().flat_map(|mirror| fences(&mirror.rules, catalogue.acls())).collect()
 }
 
-pub(super) async fn sync(round: &Round<'_>, problems: &mut Problems) {
+/// Hands the allowances that both clusters have over to the mirror `name`, which has adopted channels. They are from before the
+/// clients have moved to the source, so they must end when the source withdraws them.
+pub(crate) async fn adopt(mirrors: &Mirrors, caller: &Context, name: &str) -> Result<(), ErrorReply> {
+    let catalogue = mirrors.current_catalogue().await?;
+    let mirror = named(&catalogue, name)?;
+    let acls = match mirrors.client(name, Some(&mirror.cluster_id)).acls().await {
+        Ok(None) | Err(SourceError::Unsupported { .. }) => return Ok(()),
+        acls => acls?.unwrap_or_default(),
+    };
+    let mut scope = Scope::of(&catalogue, name, &mirror.spec, &mirror.cluster_id);
+    scope.find_local_groups(mirrors, &mut LocalGroups::default()).await?;
+
+    let wanted = scope.translate(&acls).rules;
+    let allowances = wanted.iter().filter(|(key, _)| key.effect == Effect::Allow);
+    let rules = allowances.filter_map(|(key, listed)| Some(key.with(listed & scope.in_effect.get(key)?)));
+    let rules = rules.filter(|rule| !rule.operations.is_empty()).collect();
+    let change = MirrorChange::Remember { released: Vec::new(), rules };
+    lifecycle::change(mirrors, caller, name, mirror.id, change).await.map(drop)
+}
+
+pub(super) async fn sync(round: &Round<'_>, local_groups: &mut LocalGroups, problems: &mut Problems) {
     if !round.mirror.spec.acls {
         return;
     }
@@ -397,10 +456,14 @@ pub(super) async fn sync(round: &Round<'_>, problems: &mut Problems) {
         Err(error) => return problems.fail(error),
     };
     let catalogue = round.mirrors.catalogue();
-    let Translated { rules, inexact } =
-        Scope::of(&catalogue, round.name, &round.mirror.spec, &round.mirror.cluster_id).translate(&acls);
+    let mut scope = Scope::of(&catalogue, round.name, &round.mirror.spec, &round.mirror.cluster_id);
+    let knows_groups = !acls.iter().any(|resource| resource.resource_type == bindings::GROUP)
+        || problems.check(scope.find_local_groups(round.mirrors, local_groups).await).is_some();
+    let Translated { rules, inexact, .. } = scope.translate(&acls);
+    let mut steps = catalogue.rules_to_copy(round.name, &rules);
+    steps.retain(|rule| knows_groups || rule.resource.kind != ResourceKind::ConsumerGroup);
     let (handle, broker) = (&round.mirrors.handle, &round.mirrors.broker);
-    for rule in catalogue.rules_to_copy(round.name, &rules) {
+    for rule in steps {
         let what = format!("the rule {}", quoted(&rule.to_string()));
         let change = AccessChange::Copy { mirror: round.name.to_owned(), rule };
         // It is never forwarded, so a deposed leader cannot grant what the next one has withdrawn.

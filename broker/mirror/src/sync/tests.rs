@@ -1,6 +1,8 @@
 //! A real node and a scripted source. Each test runs the rounds itself.
 
 mod offsets;
+mod plans;
+mod protection;
 mod rules;
 
 use tidelog_broker::test_node::GROUP;
@@ -198,7 +200,7 @@ async fn a_plan_lists_what_would_go_wrong_and_changes_nothing() {
     let plan = fixture.planned().await;
     assert_eq!(
         [codes(&plan.blockers), codes(&plan.warnings)],
-        [["E2541", "E2551"], ["E2545", "E2552"]],
+        [&["E2541", "E2551"][..], &["E2545", "E2552", "E2591"]],
         "{plan:?}"
     );
     assert_eq!(

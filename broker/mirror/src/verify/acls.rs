@@ -1,7 +1,9 @@
-//! Compares ACLs. It does not translate them again, but asks two questions in Kafka's own terms:
+//! Compares ACLs. It does not translate them again, but asks four questions in Kafka's own terms:
 //!
 //! 1. Does the source have each allowance and each denial that the mirror has copied?
 //! 2. Does this cluster have what the source plainly allows or denies on the mirror's channels and groups?
+//! 3. Does a copied allowance open a local group?
+//! 4. Does a rule that the mirror has not copied allow more on the copies than the source does? The plan asks this too.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +11,19 @@ use tidelog_messages::access::{
     AddressRange, Effect, Operation, Principal, RESOURCE_NAME_BYTES_MAX, ResourceKind, RuleKey,
 };
 use tidelog_messages::kafka::bindings::{
-    ALL, ALLOW, CLUSTER, GROUP, PREFIXED, TOPIC, TRANSACTIONAL_ID, number, range,
+    ALL, ALLOW, CLUSTER, GROUP, PREFIXED, TOPIC, TRANSACTIONAL_ID, number, operations, range,
 };
 use tidelog_messages::kafka::{AclDescription, DescribeAclsResource};
 use tidelog_state::access::Acls;
+use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::Mirror;
 
 use super::rest::Found;
 use crate::jobs::{Job, JobError, Result};
+use crate::protection::LocalGroups;
 use crate::source::printable;
+use crate::sync::problem::Problem;
 
 /// One name, or all with a prefix.
 #[derive(Clone, Copy)]
@@ -65,18 +70,12 @@ impl<'a> Scope<'a> {
             Principal::Client(name) => ("Client", name.as_str()),
             Principal::Role(name) => ("Role", name.as_str()),
         };
-        let kind = match resource.kind {
-            ResourceKind::Cluster => CLUSTER,
-            ResourceKind::Channel => TOPIC,
-            ResourceKind::ConsumerGroup => GROUP,
-            ResourceKind::Transaction => TRANSACTIONAL_ID,
-        };
         Self {
             effect: *effect,
             class,
             users: Names::of_rule(users),
             from: *from,
-            kind,
+            kind: resource_type(resource.kind),
             names: Names::of_rule(&resource.name),
         }
     }
@@ -127,19 +126,113 @@ fn has(acl: &AclDescription, operation: Operation) -> bool {
     [ALL, number(operation)].contains(&acl.operation)
 }
 
+const fn resource_type(kind: ResourceKind) -> i8 {
+    match kind {
+        ResourceKind::Cluster => CLUSTER,
+        ResourceKind::Channel => TOPIC,
+        ResourceKind::ConsumerGroup => GROUP,
+        ResourceKind::Transaction => TRANSACTIONAL_ID,
+    }
+}
+
+fn scopes_in(resources: &[DescribeAclsResource], is_tidelog: bool) -> Vec<(Scope<'_>, &AclDescription)> {
+    let mut all = Vec::new();
+    for resource in resources {
+        let scoped = |acl| Some((Scope::of_kafka(resource, acl, is_tidelog)?, acl));
+        all.extend(resource.acls.iter().filter_map(scoped));
+    }
+    all
+}
+
+/// Whether the source has any ACL for this resource, whomever it names.
+pub(crate) fn has_acl(resources: &[DescribeAclsResource], kind: ResourceKind, name: &str) -> bool {
+    resources.iter().filter(|one| one.resource_type == resource_type(kind)).any(|one| {
+        Names::of_kafka(&one.resource_name, one.pattern_type == PREFIXED)
+            .covers(Names { text: name, is_prefix: false })
+    })
+}
+
+/// The channels and groups here whose originals the source protects.
+#[derive(Clone, Copy)]
+pub(crate) struct Copies<'a> {
+    pub(crate) channels: &'a BTreeSet<String>,
+    pub(crate) groups: &'a BTreeSet<String>,
+}
+
+impl Copies<'_> {
+    /// A problem for each of the `rules` that allows more on a copy than the ACLs of the source do. It skips the `copied` ones,
+    /// which the mirror withdraws by itself, and the resources for which a Kafka has no ACL, which may be open there.
+    pub(crate) fn surplus(
+        self,
+        rules: &Acls,
+        copied: &Acls,
+        resources: &[DescribeAclsResource],
+        is_tidelog: bool,
+    ) -> Vec<Problem> {
+        let of_source = scopes_in(resources, is_tidelog);
+        let mut problems = Vec::new();
+        for (key, listed) in rules.iter().filter(|(key, _)| key.effect == Effect::Allow) {
+            let kind = key.resource.kind;
+            let all = match kind {
+                ResourceKind::Channel => self.channels,
+                ResourceKind::ConsumerGroup => self.groups,
+                ResourceKind::Cluster | ResourceKind::Transaction => continue,
+            };
+            let own = Scope::of_rule(key);
+            let only_here = |operation: Operation| {
+                let covered = all.iter().map(String::as_str).filter(|name| key.resource.covers(kind, name));
+                let mut names: BTreeSet<&str> = covered.collect();
+                for (scope, acl) in of_source.iter().filter(|(scope, _)| scope.covers_clients(own)) {
+                    if operations(acl.operation).is_some_and(|granted| operation.is_in(&granted)) {
+                        names.retain(|&text| !scope.names.covers(Names { text, is_prefix: false }));
+                    }
+                }
+                let allowed = without_rule(rules, Scope { effect: Effect::Deny, ..own }, operation, names);
+                allowed.into_iter().find(|name| is_tidelog || has_acl(resources, kind, name))
+            };
+            let not_copied = copied.get(key).map_or_else(|| listed.clone(), |copied| listed - copied);
+            let found: Vec<_> =
+                not_copied.into_iter().filter_map(|one| Some((one, only_here(one)?))).collect();
+            if let Some((_, name)) = found.first() {
+                let rule = key.with(found.iter().map(|(operation, _)| *operation).collect());
+                problems.push(Problem::Surplus { rule: quoted(&rule.to_string()), name: (*name).to_owned() });
+            }
+        }
+        problems
+    }
+}
+
+/// Returns the local groups, and notes each copied allowance that opens one.
+async fn local_groups(
+    job: Job<'_>,
+    catalogue: &Catalogue,
+    mirror: &Mirror,
+    found: &mut Found,
+) -> Result<BTreeSet<String>> {
+    let is_linked = |generation| catalogue.link(generation).is_some_and(|link| link.mirror == job.run.name);
+    let others = catalogue.channels().filter(|channel| channel.is_live() && !is_linked(channel.generation));
+    let others = others.map(|channel| channel.name.clone()).collect();
+    let matches = |name: &str| mirror.spec.has_group(name);
+    let local = LocalGroups::default().find(job.mirrors, &matches, &others).await?;
+
+    for key in
+        mirror.rules.keys().filter(|key| key.effect == Effect::Allow && catalogue.acls().contains_key(*key))
+    {
+        if let Some(group) = local.iter().find(|name| key.resource.covers(ResourceKind::ConsumerGroup, name))
+        {
+            let what = printable(&format!("the copied {key} opens the local group `{group}`"));
+            found.problems.push(JobError::OtherState { what });
+        }
+    }
+    Ok(local)
+}
+
 pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
     let resources = job.run.source.client.acls().await?.unwrap_or_default();
     let (mirror, catalogue) = (job.mirror()?, job.mirrors.catalogue());
     let is_tidelog = crate::sync::rules::is_tidelog(&mirror.cluster_id);
-    let of_source: Vec<_> = resources
-        .iter()
-        .flat_map(|resource| {
-            resource
-                .acls
-                .iter()
-                .filter_map(move |acl| Some((Scope::of_kafka(resource, acl, is_tidelog)?, acl)))
-        })
-        .collect();
+    let of_source = scopes_in(&resources, is_tidelog);
+    let local = local_groups(job, &catalogue, &mirror, found).await?;
     // The operator may close promoted topics at the source.
     let is_promoted = |scope: Scope<'_>| {
         let covers = |name: &String| scope.kind == TOPIC && scope.names.covers(Names::of_rule(name));
@@ -165,7 +258,8 @@ pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
         }
     }
     for (scope, acl) in of_source {
-        let names = names_in(&catalogue, &job.run.name, &mirror, scope);
+        let mut names = names_in(&catalogue, &job.run.name, &mirror, scope);
+        names.retain(|name| scope.kind != GROUP || !local.contains(*name));
         found.compared += u64::from(!names.is_empty());
         // The mirror still lists what an operator has withdrawn.
         let missing = Operation::ALL.into_iter().filter(|one| has(acl, *one)).filter_map(|one| {

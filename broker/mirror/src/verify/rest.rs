@@ -1,4 +1,4 @@
-//! Compares topics, settings, groups and ACLs.
+//! Compares topics, settings, groups, ACLs and protection.
 //!
 //! The sync copies them every few seconds. So a difference counts only if it outlasts several of its rounds. A promoted
 //! channel has settings and commits of its own, and is left out.
@@ -11,10 +11,11 @@ use tidelog_messages::protocol::{JobOutcome, MIRROR_PROBLEMS_MAX, MirrorCheck, M
 use tidelog_state::channels::settings::{Setting, Support};
 use tidelog_wire::lengths::wide;
 
-use super::{acls, groups};
+use super::{acls, groups, protection};
 use crate::jobs::sides::PATIENCE;
 use crate::jobs::{Job, JobError, Result};
 use crate::source::{Client, SourceError, printable};
+use crate::sync::rules::is_tidelog;
 
 /// These settings have an effect, but belong to each cluster.
 const OWN_SETTINGS: [Setting; 3] =
@@ -33,6 +34,7 @@ enum Subject {
     Settings,
     Groups(groups::Seen),
     Acls,
+    Protection,
 }
 
 pub(crate) async fn rest(job: Job<'_>) -> Vec<MirrorCheck> {
@@ -44,6 +46,10 @@ pub(crate) async fn rest(job: Job<'_>) -> Vec<MirrorCheck> {
     if spec.acls {
         checks.push(check(job, "acls", Subject::Acls));
     }
+    // A Kafka tells nothing about its protection but its ACLs.
+    if spec.acls || job.mirror().is_ok_and(|mirror| is_tidelog(&mirror.cluster_id)) {
+        checks.push(check(job, "protection", Subject::Protection));
+    }
     join_all(checks).await
 }
 
@@ -53,7 +59,7 @@ async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> Mirror
         let (mut found, began) = (Found::default(), effects.now());
         let mut may_pass = job.mirror().is_ok_and(|mirror| mirror.state == MirrorState::Following);
         match look(job, &mut subject, &mut found).boxed().await {
-            Ok(()) => {}
+            Ok(()) => may_pass &= !matches!(subject, Subject::Protection),
             Err(JobError::Source(SourceError::Unsupported { api, .. })) => {
                 found
                     .remarks
@@ -90,6 +96,7 @@ async fn look(job: Job<'_>, subject: &mut Subject, found: &mut Found) -> Result<
         Subject::Settings => settings(job, found).await,
         Subject::Groups(seen) => groups::compare(job, seen, found).await,
         Subject::Acls => acls::compare(job, found).await,
+        Subject::Protection => protection::compare(job, found).await,
     }
 }
 

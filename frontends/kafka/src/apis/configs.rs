@@ -14,7 +14,7 @@ use tidelog_messages::kafka::{
     IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
     ListConfigResourcesRequest, ListConfigResourcesResponse, ListedConfigResource,
 };
-use tidelog_messages::protocol::SettingInfo;
+use tidelog_messages::protocol::{ENCRYPTION_SETTING, PROTECTION_KEY, REVOKED_SETTING_PREFIX, SettingInfo};
 
 use super::{metadata, node_configs};
 use crate::brokers::serving;
@@ -48,8 +48,11 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
             continue;
         }
-        let DescribeConfigsResource { resource_type, resource_name, configuration_keys } = resource;
+        let DescribeConfigsResource { resource_type, resource_name, mut configuration_keys } = resource;
+        let is_protection =
+            configuration_keys.take_if(|keys| resource_type == BROKER && *keys == [PROTECTION_KEY]).is_some();
         let found = match resource_type {
+            BROKER if is_protection => of_protection(broker).await,
             TOPIC => match broker.channels().settings(&resource_name) {
                 Ok(settings) => Ok(settings.into_iter().map(|one| of_topic(one, is_documented)).collect()),
                 Err(error) => Err(errors::of_settings(&error)),
@@ -128,6 +131,22 @@ const fn type_number(value_type: ValueType) -> i8 {
         ValueType::Double => 6,
         ValueType::List => 7,
     }
+}
+
+/// What the mirror of another tidelog compares. Only a request for this one key gets it, because Kafka has no such settings.
+async fn of_protection(broker: &Broker) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
+    let (encrypts, revoked) =
+        broker.access().protection().await.map_err(|error| errors::of_settings(&error))?;
+    let setting = |name: String, value: bool| DescribeConfigsResourceResult {
+        name,
+        value: Some(value.to_string()),
+        read_only: true,
+        config_source: OF_CLUSTER,
+        config_type: type_number(ValueType::Boolean),
+        ..DescribeConfigsResourceResult::default()
+    };
+    let revoked = revoked.iter().map(|id| setting(format!("{REVOKED_SETTING_PREFIX}{id}"), true));
+    Ok(std::iter::once(setting(ENCRYPTION_SETTING.to_owned(), encrypts)).chain(revoked).collect())
 }
 
 /// The settings of this node. An empty name stands for all nodes.

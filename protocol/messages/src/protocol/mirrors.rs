@@ -14,6 +14,7 @@ use tidelog_wire::{encode_enum, encode_struct};
 use super::consumers::Commit;
 use super::health::Affected;
 use super::mirror_jobs::{JobProgress, MirrorJob};
+use super::mirror_plans::{PlanOmission, PlanVerdict};
 use crate::access::Acl;
 use crate::enum_table::enum_table;
 
@@ -524,6 +525,10 @@ pub struct MirrorPlan {
     pub blockers: Vec<MirrorProblem>,
     /// What the mirror would leave out, and what cannot be known.
     pub warnings: Vec<MirrorProblem>,
+    /// Whether each topic, group and user will work after a promotion. Ordered by subject and name.
+    pub verdicts: Vec<PlanVerdict>,
+    /// What the source has or may have, and the mirror does not copy.
+    pub omitted: Vec<PlanOmission>,
 }
 
 impl MirrorPlan {

@@ -8,7 +8,7 @@ use crate::values::size;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Mirror {
-    /// Shows what a mirror would copy, and what would go wrong. Changes nothing.
+    /// Shows whether each topic, group and user would work, and what a mirror omits. Changes nothing.
     ///
     /// Exits with 1 if something forbids the mirror.
     Plan(Definition),

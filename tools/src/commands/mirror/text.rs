@@ -3,10 +3,12 @@
 use indicatif::HumanBytes;
 use tidelog_messages::protocol::{
     CopyInfo, CopyState, JobOutcome, MirrorCreation, MirrorLag, MirrorPlan, MirrorProblem, MirrorState,
-    MirrorStatus, MirroredChannelStatus, PromotedLog, Promotion, PromotionKind,
+    MirrorStatus, MirroredChannelStatus, PlanOmission, PlanOutcome, PlanSubject, PlanVerdict, PromotedLog,
+    Promotion, PromotionKind,
 };
 use tidelog_operations::mirror::JobReport;
 use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::lengths::wide;
 
 use crate::output::{json_name, or_dash, or_unknown, printable, row, table};
 use crate::times::{rough_duration, to_the_second};
@@ -21,21 +23,72 @@ pub(super) fn problems(label: &str, all: &[MirrorProblem]) -> Vec<String> {
 }
 
 pub(super) fn plan(plan: &MirrorPlan) -> String {
-    let size = |bytes: Option<u64>| or_unknown(bytes.map(HumanBytes));
-    let topics = plan.topics.iter().map(|topic| row(&[&topic.name, &topic.partitions, &size(topic.bytes)]));
+    let topic = |name: &String| {
+        let place = plan.topics.binary_search_by(|topic| topic.name.cmp(name)).ok();
+        let topic = place.and_then(|place| plan.topics.get(place));
+        row(&[&or_unknown(topic.map(|topic| topic.partitions)), &size(topic.and_then(|topic| topic.bytes))])
+    };
+    let group = |name: &String| row(&[&if plan.share_groups.contains(name) { "share" } else { "consumer" }]);
     let mut lines = vec![
         format!("source: cluster {} at {}\n", printable(&plan.cluster_id), list(&plan.brokers)),
-        table(&["topic", "partitions", "size"], topics),
-        format!("\ndisk space: {} for all replicas, {} free", size(plan.needed_bytes), size(plan.free_bytes)),
-        format!("consumer groups: {}", list(&plan.groups)),
+        verdicts(plan, PlanSubject::Topic, &["partitions", "size"], &topic),
+        verdicts(plan, PlanSubject::Group, &["type"], &group),
+        verdicts(plan, PlanSubject::User, &[], &|_| Vec::new()),
+        format!("disk space: {} for all replicas, {} free", size(plan.needed_bytes), size(plan.free_bytes)),
     ];
-    lines.extend(
-        (!plan.share_groups.is_empty()).then(|| format!("share groups: {}", list(&plan.share_groups))),
-    );
     lines.extend(plan.rules.iter().map(|rule| format!("permission: {}", printable(rule))));
+    lines.extend(plan.omitted.iter().map(omission));
     lines.extend(problems("warning", &plan.warnings));
     lines.extend(problems("blocker", &plan.blockers));
     lines.join("\n")
+}
+
+fn size(bytes: Option<u64>) -> String {
+    or_unknown(bytes.map(HumanBytes))
+}
+
+/// The table for one subject. `cells` fills the further `columns` for a name.
+fn verdicts(
+    plan: &MirrorPlan,
+    subject: PlanSubject,
+    columns: &[&str],
+    cells: &dyn Fn(&String) -> Vec<String>,
+) -> String {
+    let title = json_name(subject);
+    let line = |PlanVerdict { name, outcome, reasons, .. }: &PlanVerdict| {
+        let why = reasons.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        [vec![name.clone()], cells(name), vec![outcome_text(*outcome).to_owned(), why]].concat()
+    };
+    let rows: Vec<_> = plan.verdicts.iter().filter(|verdict| verdict.subject == subject).map(line).collect();
+    if rows.is_empty() {
+        return format!("{title}s: none found\n");
+    }
+    format!("{}\n", table(&[&[title.as_str()], columns, &["afterwards", "why"]].concat(), rows))
+}
+
+const fn outcome_text(outcome: PlanOutcome) -> &'static str {
+    match outcome {
+        PlanOutcome::Works => "works",
+        PlanOutcome::Unknown => "unknown",
+        PlanOutcome::WillNotWork => "will not work",
+    }
+}
+
+fn omission(PlanOmission { what, count, examples, next_step }: &PlanOmission) -> String {
+    let found = match count {
+        None => "if the source has any".to_owned(),
+        Some(count) if *count > wide(examples.len()) => format!("{count}, such as {}", examples.join(", ")),
+        Some(_) => examples.join(", "),
+    };
+    printable(&format!("not copied: {what} ({found}): {next_step}"))
+}
+
+/// The last line of a plan without a blocker.
+pub(super) fn conclusion(plan: &MirrorPlan) -> String {
+    let count = |outcome| plan.verdicts.iter().filter(|verdict| verdict.outcome == outcome).count();
+    let counts = [PlanOutcome::Works, PlanOutcome::Unknown, PlanOutcome::WillNotWork]
+        .map(|outcome| format!("{}: {}", outcome_text(outcome), count(outcome)));
+    format!("nothing forbids this mirror ({}); nothing was changed", counts.join(", "))
 }
 
 pub(super) fn creation(name: &str, done: &MirrorCreation) -> String {

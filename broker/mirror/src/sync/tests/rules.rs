@@ -20,13 +20,15 @@ fn translated(scope: &Scope, acls: &str) -> Acls {
     scope.translate(&parsed(acls)).rules
 }
 
-/// ACLs on topics such as `allow bob read m-*; deny bob all m-a at 192.0.2.7`.
+/// ACLs such as `allow bob read m-*; deny bob all m-a at 192.0.2.7; allow bob read group:job`.
 fn parsed(acls: &str) -> Vec<kafka::DescribeAclsResource> {
     let parse = |text: &str| {
         let (text, host) = text.split_once(" at ").unwrap_or((text, "*"));
         let [effect, user, operation, name] = text.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{text}")
         };
+        let (resource_type, name) =
+            name.strip_prefix("group:").map_or((TOPIC, name), |name| (bindings::GROUP, name));
         let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
         let (name, pattern_type) = prefix.map_or((name, LITERAL), |prefix| (prefix, PREFIXED));
         let permission_type = if effect == "allow" { ALLOW } else { bindings::DENY };
@@ -39,7 +41,7 @@ fn parsed(acls: &str) -> Vec<kafka::DescribeAclsResource> {
             permission_type,
         };
         kafka::DescribeAclsResource {
-            resource_type: TOPIC,
+            resource_type,
             resource_name: name.to_owned(),
             pattern_type,
             acls: vec![acl],
@@ -95,7 +97,7 @@ async fn denials_arrive_before_allowances_and_leave_after_them() {
         (3, "allow * write m-in; deny bob write m-*", false),
     ] {
         fixture.serve_acls(acls);
-        let check = fixture.verified_acls(run).await;
+        let check = fixture.verified("acls", run).await;
         assert_eq!(check.outcome == JobOutcome::Ok, is_ok, "{acls}: {check:?}");
     }
 }
@@ -158,7 +160,7 @@ async fn the_recorded_acls_become_rules_and_those_of_operators_stay() {
 }
 
 impl Fixture {
-    fn serve_acls(&self, acls: &str) {
+    pub(super) fn serve_acls(&self, acls: &str) {
         self.always(Response::DescribeAcls(kafka::DescribeAclsResponse {
             resources: parsed(acls),
             ..Default::default()
@@ -166,19 +168,19 @@ impl Fixture {
     }
 
     /// Runs a round in which the source has these ACLs. Returns the rules here.
-    async fn rules_after(&self, acls: &str) -> Vec<String> {
+    pub(super) async fn rules_after(&self, acls: &str) -> Vec<String> {
         self.serve_acls(acls);
         self.round().await;
         texts(self.mirrors.catalogue().acls())
     }
 
-    async fn verified_acls(&self, run: u64) -> MirrorCheck {
+    pub(super) async fn verified(&self, subject: &str, run: u64) -> MirrorCheck {
         loop {
             let job = MirrorJob { run, work: MirrorWork::VerifyRest };
             if let JobProgress::Checks(all) =
                 Box::pin(crate::jobs::answer(&self.mirrors, NAME.to_owned(), job)).await.unwrap()
             {
-                return all.into_iter().find(|check| check.subject == "acls").unwrap();
+                return all.into_iter().find(|check| check.subject == subject).unwrap();
             }
         }
     }
@@ -215,7 +217,7 @@ async fn a_rule_that_an_operator_has_withdrawn_stays_away_and_is_only_a_remark()
     fixture.change(MirrorChange::Remember { released: Vec::new(), rules }).await;
     assert_eq!(fixture.rules_after("allow bob read m-in").await, NONE);
     fixture.change(MirrorChange::Pause { paused: true }).await;
-    let check = fixture.verified_acls(1).await;
+    let check = fixture.verified("acls", 1).await;
     assert!(check.outcome == JobOutcome::Ok && check.messages.concat().contains("withdrawn"), "{check:?}");
 }
 

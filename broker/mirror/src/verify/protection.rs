@@ -1,0 +1,66 @@
+//! Compares what the mirror does not copy, but what protects the records: rules that only this cluster has, encryption, and
+//! revoked certificates.
+//!
+//! No round of the sync removes such a difference, so `verify` does not wait for one.
+
+use std::collections::BTreeSet;
+
+use tidelog_state::machine::Catalogue;
+
+use super::acls::Copies;
+use super::rest::Found;
+use crate::jobs::{Job, JobError, Result};
+use crate::protection;
+use crate::source::SourceError;
+use crate::sync::rules::is_tidelog;
+
+pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
+    let mirror = job.mirror()?;
+    if is_tidelog(&mirror.cluster_id) {
+        match protection::missing(&job.run.source.client, &job.mirrors.catalogue()).await? {
+            Some(missing) => {
+                found.compared += 2;
+                found.problems.extend(missing.into_iter().map(JobError::Unprotected));
+            }
+            None => found.remarks.push(protection::UNTOLD.to_string()),
+        }
+    }
+    if mirror.spec.acls { Box::pin(surplus(job, found)).await } else { Ok(()) }
+}
+
+async fn surplus(job: Job<'_>, found: &mut Found) -> Result<()> {
+    let Some(acls) = job.run.source.client.acls().await? else { return Ok(()) };
+    let groups = groups_of_source(job).await?;
+    let catalogue = job.mirrors.catalogue();
+    let Some(mirror) = catalogue.mirror(&job.run.name) else { return Ok(()) };
+    let channels = mirrored(&catalogue, &job.run.name);
+
+    let is_tidelog = is_tidelog(&mirror.cluster_id);
+    let copies = Copies { channels: &channels, groups: &groups };
+    found.compared += 1;
+    for problem in copies.surplus(catalogue.acls(), &mirror.rules, &acls, is_tidelog) {
+        match is_tidelog {
+            true => found.problems.push(JobError::Unprotected(problem)),
+            // A Kafka may allow it without an ACL, for example to a super user.
+            false => found.remarks.push(problem.to_string()),
+        }
+    }
+    Ok(())
+}
+
+fn mirrored(catalogue: &Catalogue, name: &str) -> BTreeSet<String> {
+    catalogue.mirrored(name).map(|(channel, _)| channel.name.clone()).collect()
+}
+
+/// The matching groups that the source lists.
+async fn groups_of_source(job: Job<'_>) -> Result<BTreeSet<String>> {
+    let spec = job.mirror()?.spec;
+    if spec.groups.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let client = &job.run.source.client;
+    match client.groups(&client.metadata(Some(&[])).await?).await {
+        Err(SourceError::Unsupported { .. }) => Ok(BTreeSet::new()),
+        listed => Ok(listed?.into_keys().filter(|name| spec.has_group(name)).collect()),
+    }
+}
