@@ -52,7 +52,11 @@ def test_a_topic_that_is_open_for_lack_of_an_acl_is_named(apache, plan):
     """Regression: the plan was silent, and each record of a user without an ACL failed after the promotion."""
     for topic in ["shop-orders", "shop-salaries"]:
         create(apache, topic, ["one"])
-    only(apache.kafka.admin.create_acls([AclBinding("TOPIC", "shop-salaries", "LITERAL", "User:mirror", "*", "ALL", "ALLOW")]))
+    only(
+        apache.kafka.admin.create_acls(
+            [AclBinding("TOPIC", "shop-salaries", "LITERAL", "User:mirror", "*", "ALL", "ALLOW")]
+        )
+    )
 
     until("the ACL", lambda: plan("--topics", "shop-*", "--acls")["rules"], pause_max=1)
     found = plan("--topics", "shop-*", "--acls")
