@@ -37,6 +37,9 @@ impl Planner<'_> {
         let others = topics.filter(|(name, topic)| !topic.is_internal && !self.spec.has_topic(name));
         let others = others.map(|(name, _)| name.clone()).collect();
         self.omit("other topics", Some(others), "to copy them, widen `--topics`");
+        if !self.spec.groups.iter().any(|pattern| pattern == "*") {
+            self.omit("other groups", None, "to copy their offsets, widen `--groups`");
+        }
 
         let quotas = self.quotas().await;
         self.omit("quotas", quotas, "set byte rates with `tidelog quota set`; tidelog has no other quotas");

@@ -204,4 +204,8 @@ async fn a_plan_names_what_is_not_copied_unless_the_source_has_none() {
     let plan = fixture.planned().await;
     assert_eq!(omitted(&plan, "quotas"), Some((Some(1), "user bob".to_owned())));
     assert_eq!([omitted(&plan, "passwords"), omitted(&plan, "super users")], [None, None]);
+
+    assert_eq!(omitted(&plan, "other groups"), None);
+    let plan = fixture.planned_as(MirrorSpec { groups: Vec::new(), ..spec("m-*") }).await;
+    assert_eq!(omitted(&plan, "other groups"), Some((None, String::new())));
 }
