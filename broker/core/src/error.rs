@@ -87,6 +87,16 @@ pub enum BrokerError {
     )]
     UnknownProducer { producer: ProducerId, found: i32 },
     #[error(
+        "E2760 log {log}: an earlier batch of this producer had the same epoch and sequence numbers, but another record at \
+         offset {offset}; nothing was appended: send the records again with a new epoch or producer id"
+    )]
+    OtherRecords { log: LogId, offset: Offset },
+    #[error(
+        "E2761 log {log}: the batch has the sequence numbers of a stored one, which the node could not compare with it; cause: \
+         {cause}; its records may or may not be stored: send the same batch again"
+    )]
+    RetryUnverified { log: LogId, cause: String },
+    #[error(
         "E2155 log {log}: this principal has {active} active producers, its share in this log or its raft group; nothing \
          was appended: retry later, and use each producer for many records"
     )]
@@ -345,6 +355,7 @@ impl BrokerError {
             | Self::KeyMissing { .. }
             | Self::InvalidTimestamp { .. }
             | Self::InvalidDeliveryTime { .. }
+            | Self::OtherRecords { .. }
             | Self::NoDelays { .. } => (ErrorCode::InvalidBatch, Retry::Never),
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
             Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
@@ -390,9 +401,10 @@ impl BrokerError {
             | Self::WrongTag { .. }
             | Self::ReadFailed { .. }
             | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
-            Self::NoAnswer { .. } | Self::PartlyReset { .. } | Self::PartlyAppended { .. } => {
-                (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted)
-            }
+            Self::NoAnswer { .. }
+            | Self::PartlyReset { .. }
+            | Self::PartlyAppended { .. }
+            | Self::RetryUnverified { .. } => (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
             // Something was done, but not what was asked for.
             Self::Unexpected { .. } => (ErrorCode::Internal, Retry::MayHaveCommitted),
         }

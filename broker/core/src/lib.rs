@@ -97,7 +97,7 @@ pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use channels::{Channels, epoch_base_at};
 pub use cluster::ClusterAdmin;
-pub use cluster::leaders::Election;
+pub use cluster::leaders::{Election, PartitionGroup};
 pub use cluster::readiness::{Readiness, Recovery, Stage};
 pub use cluster::views::ClusterView;
 pub use context::Context;

@@ -5,6 +5,7 @@
 //! | `checks` | the permissions and limits that records pass, whatever their protocol |
 //! | `produce`, `batches` | appends: one validation, then one proposal for a run of batches |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
+//! | `duplicates` | compares a retry with the stored records |
 //! | `channel_appends`, `relay` | records for a whole channel, through any node, with idempotency keys |
 //! | `copies` | what a mirror has fetched |
 //! | `encryption`, `decryption` | between the batches of clients and the stored ones |
@@ -33,6 +34,7 @@ pub(crate) mod committed;
 mod copies;
 mod copy_keys;
 mod decryption;
+mod duplicates;
 mod encryption;
 pub(crate) mod fetch;
 mod history;
@@ -83,6 +85,7 @@ pub(crate) struct Shared {
     search_steps: FairSemaphore,
     scans: FairSemaphore,
     batch_checks: FairSemaphore,
+    comparisons: FairSemaphore,
     verifying: FairSemaphore,
     archive_reads: FairSemaphore,
     schemas: std::sync::OnceLock<Arc<dyn schemas::Schemas>>,
@@ -114,6 +117,11 @@ impl Shared {
             search_steps: FairSemaphore::new(memory.search_steps()),
             scans: FairSemaphore::new(search::scan::SCANS_MAX),
             batch_checks: FairSemaphore::new(threads),
+            // A comparison keeps its turn while it waits for the archive.
+            comparisons: FairSemaphore::with_share(
+                duplicates::COMPARISONS_MAX,
+                duplicates::COMPARISONS_MAX / 2,
+            ),
             verifying: FairSemaphore::new(1),
             // A question keeps its turn while the store is silent. So one principal gets only a quarter of them.
             archive_reads: FairSemaphore::with_share(memory.archive_reads(), memory.archive_reads() / 4),

@@ -6,6 +6,7 @@ mod certificates;
 mod checks;
 mod cluster;
 mod continued;
+mod duplicates;
 mod events;
 mod inspection;
 mod queue_usage;

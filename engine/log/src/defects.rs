@@ -219,6 +219,8 @@ defects! {
     EndAnyNumber,
     /// A batch is acknowledged as a duplicate of one in a finished transaction.
     AckAbortedDuplicate,
+    /// Other records are acknowledged as a duplicate, because they have the sequence numbers of a stored batch.
+    AckOtherRecords,
     /// A late batch of an aborted transaction joins the next one.
     AcceptLateBatch,
     /// Late offsets of a finished transaction join the next one.

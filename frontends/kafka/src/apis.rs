@@ -198,6 +198,9 @@ fn named(request: &Request) -> usize {
         Request::ElectLeaders(request) => {
             most(request.topic_partitions.as_deref().unwrap_or_default(), |topic| topic.partitions.len())
         }
+        Request::AlterPartitionReassignments(request) => {
+            most(&request.topics, |topic| topic.partitions.len())
+        }
         Request::ListPartitionReassignments(request) => {
             most(request.topics.as_deref().unwrap_or_default(), |topic| topic.partition_indexes.len())
         }
@@ -228,6 +231,9 @@ answers! {
             CreateTopics(asked) => create_topics::answer(broker, &client.shared.settings, asked).await,
             DeleteTopics(asked) => delete_topics::answer(broker, version, asked).await,
             CreatePartitions(asked) => create_partitions::answer(broker, asked).await,
+            AlterPartitionReassignments(asked) => {
+                management::alter_partition_reassignments::answer(broker, &client.shared.settings, asked).await
+            },
             DeleteRecords(asked) => delete_records::answer(broker, asked).await,
             DescribeConfigs(asked) => configs::describe(client, asked).await,
             AlterConfigs(asked) => configs::replace(broker, asked).await,

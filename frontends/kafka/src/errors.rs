@@ -203,6 +203,9 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::InvalidDeliveryTime { .. }
         | BrokerError::NoDelays { .. }
         | BrokerError::KeyReused { .. } => ErrorCode::INVALID_RECORD,
+        // Clients fail the batch. After `DUPLICATE_SEQUENCE_NUMBER` they would report a success, and
+        // `OUT_OF_ORDER_SEQUENCE_NUMBER` ends some producers, while others hide it.
+        BrokerError::OtherRecords { .. } => ErrorCode::INVALID_RECORD,
         BrokerError::LockLost { .. } => ErrorCode::INVALID_RECORD_STATE,
         BrokerError::NotSubscribed { .. } | BrokerError::ConsumerGroupExists { .. } => {
             ErrorCode::GROUP_ID_NOT_FOUND
@@ -254,6 +257,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::Forwarded(_)
         | BrokerError::TooManyKeys { .. }
         | BrokerError::PartlyAppended { .. }
+        | BrokerError::RetryUnverified { .. }
         | BrokerError::OverQuota { .. } => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }

@@ -13,6 +13,7 @@
 //! | `connection` | order of answers, slow and hostile clients |
 //! | `direct` | a connection without a socket, for the simulation |
 //! | `frames`, `read_buffer`, `socket` | reads requests, and writes answers; notices a reset |
+//! | `refusing` | the port of a node that is cut off |
 //! | `login` | passwords and tokens |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
@@ -35,6 +36,7 @@ mod frames;
 mod login;
 mod partitions;
 mod read_buffer;
+mod refusing;
 mod sessions;
 mod share_sessions;
 mod socket;
@@ -216,7 +218,7 @@ pub(crate) struct KafkaFrontEnd {
 }
 
 impl KafkaSocket {
-    fn open(self) -> io::Result<(Arc<Listener>, tokio::net::TcpListener)> {
+    fn open(self) -> io::Result<(Arc<Listener>, SocketAddr, tokio::net::TcpListener)> {
         let Self { name, socket, security, tls } = self;
         socket.set_nonblocking(true)?;
         let address = socket.local_addr()?;
@@ -228,7 +230,7 @@ impl KafkaSocket {
             ));
         }
         let listener = Listener { name, security, tls, is_local: address.ip().is_loopback() };
-        Ok((Arc::new(listener), tokio::net::TcpListener::from_std(socket)?))
+        Ok((Arc::new(listener), address, tokio::net::TcpListener::from_std(socket)?))
     }
 }
 
@@ -238,8 +240,8 @@ impl KafkaFrontEnd {
         let opened: Vec<_> = sockets.into_iter().map(KafkaSocket::open).collect::<io::Result<_>>()?;
         let shared = Arc::new(Shared::new(clients, settings));
         let mut accepting = JoinSet::new();
-        for (listener, socket) in opened {
-            accepting.spawn(accept(socket, listener, Arc::clone(&shared)));
+        for (listener, address, socket) in opened {
+            accepting.spawn(accept(socket, address, listener, Arc::clone(&shared)));
         }
         Ok(Self { shared, accepting })
     }
@@ -270,27 +272,60 @@ impl KafkaFrontEnd {
     }
 }
 
-/// Accepts connections until the front-end stops, and then waits for their last answers.
-async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared: Arc<Shared>) {
+/// Accepts connections until the front-end stops, except while the node is cut off. Then waits for their last answers.
+async fn accept(
+    mut socket: tokio::net::TcpListener,
+    address: SocketAddr,
+    listener: Arc<Listener>,
+    shared: Arc<Shared>,
+) {
     let mut finishing = shared.finishing.subscribe();
-    // Clients double their pause after each closed connection. So they would return late to a restarted node.
+    // Clients double their pause after each failed connection. So they would return late to a restarted node.
     let deadline = Instant::now() + FIRST_CONFIRMATION_MAX;
     while shared.observer.is_cut_off() && Instant::now() < deadline && !*finishing.borrow() {
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
     let mut connections = JoinSet::new();
+    let accepting = async {
+        while accept_until_pause(&socket, &listener, &shared, &mut connections).await == Pause::CutOff {
+            socket = refusing::while_cut_off(socket, address, &shared).await;
+        }
+        drop(socket);
+    };
+    tokio::select! {
+        biased;
+        _ = finishing.wait_for(|finishing| *finishing) => {}
+        () = accepting => {}
+    }
+    while connections.join_next().await.is_some() {}
+}
+
+/// Why a listener accepts no further connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pause {
+    CutOff,
+    /// The node is about to stop. Clients keep their records for the next leader.
+    Draining,
+}
+
+async fn accept_until_pause(
+    socket: &tokio::net::TcpListener,
+    listener: &Arc<Listener>,
+    shared: &Arc<Shared>,
+    connections: &mut JoinSet<()>,
+) -> Pause {
     loop {
         let accepted = tokio::select! {
-            _ = finishing.wait_for(|finishing| *finishing) => break,
+            biased;
+            () = shared.observer.cut_off() => return Pause::CutOff,
             Some(_ended) = connections.join_next() => continue,
             accepted = socket.accept() => accepted,
         };
         let is_draining = *shared.draining.borrow();
         match accepted {
-            // The client keeps its records for the next leader.
-            Ok(_) if is_draining => {}
+            Ok(_) if is_draining => return Pause::Draining,
             Ok((stream, from)) => {
-                drop(connections.spawn(admit(stream, from, Arc::clone(&listener), Arc::clone(&shared))));
+                drop(connections.spawn(admit(stream, from, Arc::clone(listener), Arc::clone(shared))));
             }
             Err(error) => {
                 if let Some(hidden) = shared.lines.next() {
@@ -300,8 +335,6 @@ async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared
             }
         }
     }
-    drop(socket);
-    while connections.join_next().await.is_some() {}
 }
 
 /// Serves a connection if it gets its places.

@@ -8,6 +8,8 @@
 //! Its requests have at most [`KAFKA_FRAME_BYTES_BEFORE_LOGIN`], their number has a limit, and the
 //! caller limits the time.
 //!
+//! After version 0 of the handshake, the messages have only a size before them ([`Envelope`]). Old versions of sarama send these.
+//!
 //! A client learns that user or password are wrong, but not which of them: an unknown user gets the
 //! same messages as a known one, after the same time ([`Users`]). Neither passwords nor the names of
 //! unknown users reach the log, because people sometimes type a password in the place of the name.
@@ -31,8 +33,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_broker::{Broker, Hashing, LoginKeys, Random as _, SystemRandom, Users};
 use tidelog_messages::kafka::{
-    ApiVersionsRequest, ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse,
-    SaslHandshakeRequest, SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
+    ApiVersionsRequest, ErrorCode, Request, RequestHeader, Response, SaslAuthenticateRequest,
+    SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse, Secret, decode_header,
+    decode_request, encode_response_parts,
 };
 use tidelog_messages::protocol::TokenLogin;
 use tidelog_tls::scram::ScramKeys;
@@ -77,9 +80,7 @@ pub(super) enum LoggedIn {
 pub(super) enum Denied {
     #[error("its certificate is not accepted: {0}")]
     Certificate(String),
-    #[error(
-        "it asked for another SASL mechanism than the listener offers, or for version 0 of the handshake"
-    )]
+    #[error("it asked for another SASL mechanism than the listener offers")]
     Mechanism,
     #[error("its messages do not follow the SASL mechanism")]
     Malformed,
@@ -106,6 +107,14 @@ enum Login {
     },
 }
 
+/// How a message of the client has arrived, and so how the node answers it.
+#[derive(Debug)]
+enum Envelope {
+    Request(RequestHeader),
+    /// A message of the mechanism by itself. Its answer has no place for an error, so a denial only closes the connection.
+    Bare,
+}
+
 /// What follows a message of the client.
 #[derive(Debug)]
 enum Next {
@@ -120,13 +129,10 @@ impl Login {
     fn choose(
         &self,
         offered: &[Mechanism],
-        version: i16,
         request: &SaslHandshakeRequest,
     ) -> (SaslHandshakeResponse, Result<Self, Denied>) {
         let chosen = offered.iter().find(|mechanism| mechanism.name() == request.mechanism);
         let (error_code, login) = match (self, chosen) {
-            // In version 0, messages without Kafka's framing would follow. No current client uses it.
-            _ if version == 0 => (ErrorCode::UNSUPPORTED_VERSION, Err(Denied::Mechanism)),
             (Self::Begun, Some(chosen)) => (ErrorCode::NONE, Ok(Self::Chosen(*chosen))),
             (Self::Begun, None) => (ErrorCode::UNSUPPORTED_SASL_MECHANISM, Err(Denied::Mechanism)),
             (Self::Chosen(_) | Self::Challenged { .. }, _) => {
@@ -187,7 +193,6 @@ impl Login {
 }
 
 /// Lets the client log in, and returns the user.
-#[expect(clippy::wildcard_enum_match_arm, reason = "`BEFORE_LOGIN` has no other request")]
 pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     arrival: &Arrival,
     read: &mut FrameReader<R>,
@@ -201,34 +206,36 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let users = shared.observer.access().users().ok_or(Broken::UnknownUsers)?;
     let mut login = Login::Begun;
     let mut knows_all_users = true;
+    let mut expects_bare = false;
     for _ in 0..REQUESTS_MAX {
-        let (header, request) = receive(&shared.observer, read).await?;
-        match request {
-            Request::ApiVersions(request) => {
+        let (envelope, request) = receive(&shared.observer, read, expects_bare).await?;
+        match (&envelope, request) {
+            (Envelope::Request(header), Request::ApiVersions(request)) => {
                 *software = request;
                 let versions = apis::api_versions(&shared.observer, header.version);
-                send(out, &header, &Response::ApiVersions(versions)).await?;
+                send(out, &envelope, &Response::ApiVersions(versions)).await?;
             }
-            Request::SaslHandshake(request) => {
-                let (response, chosen) = login.choose(&offered, header.version, &request);
+            (Envelope::Request(header), Request::SaslHandshake(request)) => {
+                let (response, chosen) = login.choose(&offered, &request);
+                expects_bare = header.version == 0;
                 // Before the answer: all clients retry if the connection closes here, but not all do later.
                 if matches!(chosen, Ok(Login::Chosen(Mechanism::Bearer))) {
                     bearer::check_keys(&shared.observer).await?;
                 }
                 // Another node may have added the user a moment ago.
                 knows_all_users = chosen.is_ok() && shared.observer.catch_up_catalogue().await;
-                send(out, &header, &Response::SaslHandshake(response)).await?;
+                send(out, &envelope, &Response::SaslHandshake(response)).await?;
                 login = chosen.map_err(End::Denied)?;
             }
-            Request::SaslAuthenticate(request) if matches!(login, Login::Chosen(Mechanism::Bearer)) => {
+            (_, Request::SaslAuthenticate(request)) if matches!(login, Login::Chosen(Mechanism::Bearer)) => {
                 let judged = bearer::authenticate(&shared.observer, &request.auth_bytes.0).await?;
                 match &judged {
-                    Ok(login) => send(out, &header, &bearer::accepted(login)).await?,
-                    Err(denied) => send(out, &header, &refused(denied).await).await?,
+                    Ok(login) => send(out, &envelope, &bearer::accepted(login)).await?,
+                    Err(denied) => send(out, &envelope, &refused(denied).await).await?,
                 }
                 return judged.map(LoggedIn::Token).map_err(End::Denied);
             }
-            Request::SaslAuthenticate(request) => {
+            (_, Request::SaslAuthenticate(request)) => {
                 let mut next =
                     login.clone().next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
                 // Clients give up after a denial, and kafkajs also if the connection closes here.
@@ -243,15 +250,15 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 }
                 match next {
                     Ok(Next::Answer { login: next, message }) => {
-                        send(out, &header, &accepted(message)).await?;
+                        send(out, &envelope, &accepted(message)).await?;
                         login = next;
                     }
                     Ok(Next::LoggedIn { user, message }) => {
-                        send(out, &header, &accepted(message)).await?;
+                        send(out, &envelope, &accepted(message)).await?;
                         return Ok(LoggedIn::Password(user));
                     }
                     Err(denied) => {
-                        send(out, &header, &refused(&denied).await).await?;
+                        send(out, &envelope, &refused(&denied).await).await?;
                         return Err(End::Denied(denied));
                     }
                 }
@@ -275,27 +282,42 @@ async fn wait_for_users(arrival: &Arrival) -> Result<(), Broken> {
 async fn receive<R: AsyncRead + Unpin>(
     broker: &Broker,
     read: &mut FrameReader<R>,
-) -> Result<(RequestHeader, Request), End> {
+    is_bare: bool,
+) -> Result<(Envelope, Request), End> {
     if !read.is_next().await? {
         return Err(End::Gone);
     }
     let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
     let frame = read.body(bytes, None).await?;
     broker.counts().kafka_requests.inc();
+    if is_bare {
+        let request = SaslAuthenticateRequest { auth_bytes: Secret(frame) };
+        return Ok((Envelope::Bare, Request::SaslAuthenticate(request)));
+    }
     let header = decode_header(&frame).map_err(Broken::from)?;
     // Before the decoder sees the request.
     if !apis::BEFORE_LOGIN.contains(&header.api) {
         return Err(Broken::BeforeLogin.into());
     }
-    Ok((header, decode_request(frame).map_err(Broken::from)?))
+    Ok((Envelope::Request(header), decode_request(frame).map_err(Broken::from)?))
 }
 
 async fn send<W: AsyncWrite + Unpin>(
     out: &mut Outbox<W>,
-    header: &RequestHeader,
+    envelope: &Envelope,
     response: &Response,
 ) -> Result<(), End> {
-    out.put(encode_response_parts(header.api, header.version, header.correlation_id, response), None).await?;
+    let parts = match (envelope, response) {
+        (Envelope::Request(header), _) => {
+            encode_response_parts(header.api, header.version, header.correlation_id, response)
+        }
+        (Envelope::Bare, Response::SaslAuthenticate(answer)) if answer.error_code == ErrorCode::NONE => {
+            let size = u32::try_from(answer.auth_bytes.len()).unwrap_or(u32::MAX);
+            vec![Bytes::copy_from_slice(&size.to_be_bytes()), answer.auth_bytes.clone()]
+        }
+        (Envelope::Bare, _) => return Ok(()),
+    };
+    out.put(parts, None).await?;
     out.flush().await
 }
 

@@ -202,6 +202,7 @@ counted! {
     TransactionFenced "transaction.fenced" "A new epoch aborted a transaction.",
     FinishedElsewhere "transaction.finished_elsewhere" "A group other than the coordinator finished its part.",
     WriteOvertaken "transaction.write_overtaken" "A write was refused, because its transaction had just ended.",
+    OtherRecordsRefused "client.other_records" "A batch was refused that had the sequence numbers of other records.",
     Forged "fault.forged_batch" "A log stored a batch with a producer id that its principal had not got.",
     KeyRepeated "append.key_repeated" "A repeated append with an idempotency key got its first offsets.",
     ProducersFull "full.producers" "A principal had its share of the producers of a log.",

@@ -14,6 +14,7 @@ import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.Config;
 import org.apache.kafka.clients.admin.DescribeClusterOptions;
 import org.apache.kafka.clients.admin.DescribeTopicsOptions;
+import org.apache.kafka.clients.admin.NewPartitionReassignment;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.PartitionReassignment;
 import org.apache.kafka.clients.admin.QuorumInfo;
@@ -62,6 +63,7 @@ public final class ApacheAdmin {
             test.filters();
             test.quorumAndSettings();
             test.elections();
+            test.replicas();
             test.reassignments();
             test.pages();
         } catch (Throwable error) {
@@ -186,6 +188,28 @@ public final class ApacheAdmin {
         });
         until("leaders on that node", () -> describe("orders").partitions().stream()
                 .anyMatch(partition -> partition.leader() != null && partition.leader().id() == node));
+    }
+
+    /** A reassignment changes the number of replicas, and nothing else. */
+    private void replicas() throws Exception {
+        String profile = arguments[4] + "/client.toml";
+        same(tidelog("channel", "create", "single", "--partitions", "1", "--replicas", "1", "--profile", profile).waitFor(), 0);
+        until("the topic", () -> admin.listTopics().names().get().contains("single"));
+        until("no moves", () -> admin.listPartitionReassignments().reassignments().get().isEmpty());
+        int node = describe("single").partitions().get(0).replicas().get(0).id();
+        int other = (node + 1) % 3;
+        fails(reassign(), "NoReassignmentInProgressException");
+        fails(reassign(other), "InvalidReplicaAssignmentException: E2763");
+        reassign(node, other).get();
+        until("the end of the moves", () -> admin.listPartitionReassignments().reassignments().get().isEmpty());
+        until("three replicas", () -> describe("single").partitions().get(0).replicas().size() == 3);
+        admin.deleteTopics(List.of("single")).all().get();
+    }
+
+    /** Without nodes, it cancels the reassignment. */
+    private Future<Void> reassign(Integer... nodes) {
+        var replicas = Optional.of(List.of(nodes)).filter(list -> !list.isEmpty()).map(NewPartitionReassignment::new);
+        return admin.alterPartitionReassignments(Map.of(new TopicPartition("single", 0), replicas)).all();
     }
 
     /** The replicas of a node that leaves are listed while they move. */

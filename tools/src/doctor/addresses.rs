@@ -8,6 +8,8 @@
 //! | it is that of the Kafka listener without a name, and no Kafka listener answers at all | finding |
 //! | anything else | not checked |
 //!
+//! A node that is cut off refuses Kafka clients on purpose, so its Kafka addresses are not tried.
+//!
 //! A firewall may admit only clients. So on the machine of a node, its own addresses say nothing about the others.
 
 use std::net::SocketAddr;
@@ -43,6 +45,8 @@ enum Outcome {
     Silent(String),
     /// A loopback address of another machine.
     NotTried,
+    /// A Kafka address of a node that is cut off.
+    CutOff,
 }
 
 /// One address of one node.
@@ -71,10 +75,12 @@ pub(super) async fn status(
 /// Tries the addresses of all nodes that have reported, at once.
 pub(super) async fn probe<'a>(profile: &Profile, health: &'a Health) -> Vec<Probe<'a>> {
     let running = health.nodes.iter().filter(|one| one.report.is_some() && !one.info.native.is_empty());
-    join_all(running.map(|one| probe_node(profile, &one.info))).await.into_iter().flatten().collect()
+    let probes = running
+        .map(|one| probe_node(profile, &one.info, one.report.as_ref().is_some_and(|report| report.cut_off)));
+    join_all(probes).await.into_iter().flatten().collect()
 }
 
-async fn probe_node<'a>(profile: &Profile, info: &'a NodeInfo) -> Vec<Probe<'a>> {
+async fn probe_node<'a>(profile: &Profile, info: &'a NodeInfo, is_cut_off: bool) -> Vec<Probe<'a>> {
     let native = resolve(&info.native).await.unwrap_or_default();
     let (node, is_here) = (info.node, native.iter().any(|address| !is_remote(&address.to_string())));
     let kafka = info.kafka.iter().flat_map(|all| all.split(',')).map(|one| {
@@ -90,6 +96,7 @@ async fn probe_node<'a>(profile: &Profile, info: &'a NodeInfo) -> Vec<Probe<'a>>
                 Err(CliError::Client(ClientError::Timeout { last, .. })) => Outcome::Silent(last),
                 Err(error) => Outcome::Silent(error.to_string()),
             },
+            Listener::Kafka(_) if is_cut_off => Outcome::CutOff,
             Listener::Kafka(_) | Listener::Admin => connect(address, is_here).await,
         };
         Probe { node, is_here, listener, address, outcome }
@@ -141,6 +148,7 @@ pub(super) fn check(probes: &[Probe<'_>], health: &Health, report: &mut Report) 
         match &probe.outcome {
             Outcome::Answers => {}
             Outcome::NotTried => report.skip(format!("{what}: only its own machine can reach it")),
+            Outcome::CutOff => report.skip(format!("{what}: the node refuses Kafka clients while it is cut off")),
             Outcome::Silent(why) if is_expected(probe, probes) => {
                 let next = shell::person(format!(
                     "Let {transport} pass to this address: check its name, the firewalls and the routes. If the address \

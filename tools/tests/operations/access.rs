@@ -90,6 +90,11 @@ fn a_node_that_is_cut_off_serves_only_administrators() {
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.stdout.is_empty() && errors.contains("cannot confirm"), "no denial: {errors}");
     assert_eq!(cluster.consume_from(0), line);
+    cluster.wait_for(
+        &["doctor"],
+        "the doctor does not blame a firewall for the closed Kafka port",
+        |report| report.to_string().contains("refuses Kafka clients while it is cut off"),
+    );
     cluster.wait_until("an administrator sees the record", |status| {
         let replicas = status.pointer("/channels/0/partitions/0/replicas").and_then(Value::as_array);
         replicas.into_iter().flatten().any(|replica| replica["offset"] == 1)

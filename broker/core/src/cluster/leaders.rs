@@ -15,6 +15,9 @@ use futures_util::{StreamExt as _, stream};
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::Request;
 use tidelog_node::placement;
+use tidelog_state::channels::Channel;
+use tidelog_state::cluster::{GroupPlacement, Replication};
+use tidelog_state::command::items;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::ClusterAdmin;
@@ -36,15 +39,31 @@ pub enum Election {
     TimedOut,
 }
 
+/// The group that stores a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartitionGroup {
+    /// Its id.
+    pub group: GroupId,
+    /// Whether its channel is to have another number of replicas than the catalogue wants for the group so far.
+    pub awaits_plan: bool,
+}
+
 impl ClusterAdmin<'_> {
     /// The group of each partition, by the name of its channel. Has all channels that take records, also those that
     /// the client may not see otherwise.
-    pub async fn partition_groups(self) -> Result<BTreeMap<String, Vec<GroupId>>, BrokerError> {
+    pub async fn partition_groups(self) -> Result<BTreeMap<String, Vec<PartitionGroup>>, BrokerError> {
         let catalogue = self.context.confirmed_catalogue(Operation::Describe).await?;
         let live = catalogue.channels().filter(|channel| channel.is_live());
-        Ok(live
-            .map(|channel| (channel.name.clone(), channel.logs().map(|(_, group)| group).collect()))
-            .collect())
+        let groups = |channel: &Channel| {
+            let replication = catalogue.replication(channel);
+            let differs = |known: &GroupPlacement| matches!(replication, Replication::Fixed(copies) if known.voters() != items(copies));
+            let partition = |(_, group)| PartitionGroup {
+                group,
+                awaits_plan: catalogue.group(group).is_some_and(differs),
+            };
+            channel.logs().map(partition).collect()
+        };
+        Ok(live.map(|channel| (channel.name.clone(), groups(channel))).collect())
     }
 
     /// Hands each of `groups` over to its preferred leader. Returns a result for each, `within` this time.

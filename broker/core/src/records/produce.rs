@@ -67,8 +67,8 @@ impl Records<'_> {
     /// The batch is proposed **before this function returns**, so that batches are appended in the
     /// order of the calls. The future completes within the request limit.
     ///
-    /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
-    /// nothing was appended.
+    /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`] and
+    /// [`BrokerError::RetryUnverified`], nothing was appended.
     pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
         self.acknowledge(self.submit_run(&mut Progress::single(), [Append::single(log, batch.into())]))
     }
@@ -105,10 +105,9 @@ impl Records<'_> {
                 let batch = Box::pin(self.check_stored_copy(log, batch, source)).await;
                 self.acknowledge(self.submit(&mut Progress::single(), [(log, batch)], |to, log, batch| {
                     let (batch, records) = self.stored_copy(to, batch, source, has_gaps)?;
-                    Ok((
-                        Command::Copy { log, append_time: to.append_time, base, chain, after, batch },
-                        records,
-                    ))
+                    let command =
+                        Command::Copy { log, append_time: to.append_time, base, chain, after, batch };
+                    Ok(Prepared { command, records, plain: None })
                 }))
             }
             _ => Box::pin(std::future::ready(Err(invalid_request!("{} has no batch", request.name())))),
@@ -134,7 +133,7 @@ impl Records<'_> {
         result.unwrap_or_else(|| Err(ProposeError::MayHaveCommitted { group }.into()))
     }
 
-    /// Waits for the outcomes of a run, and counts its batches. Returns one result for each, in order.
+    /// Waits for the outcomes of a run, confirms its duplicates, and counts its batches. Returns one result for each, in order.
     pub(super) async fn appended(self, submitted: Submitted, deadline: Deadline) -> Vec<ResultInTime> {
         let (Submitted { batches, at, proposals }, effects) = (submitted, self.context.effects());
         let outcomes = match proposals {
@@ -142,16 +141,34 @@ impl Records<'_> {
             None => Vec::new(),
         };
         let (mut outcomes, took) = (outcomes.into_iter(), effects.now().saturating_sub(at));
-        let result = |batch| match batch {
-            Ok(proposed) => Some(self.counted(proposed, outcomes.next().flatten()?, took)),
+        let mut duplicates = Vec::new();
+        let result = |(place, batch)| match batch {
+            Ok(proposed) => {
+                let result = self.counted(&proposed, outcomes.next().flatten()?, took);
+                if let Ok(found @ Acknowledged { duplicate: true, .. }) = result {
+                    duplicates.push((place, proposed, found));
+                }
+                Some(result)
+            }
             Err(error) => Some(Err(error)),
         };
-        batches.into_iter().map(result).collect()
+        let mut results: Vec<_> = batches.into_iter().enumerate().map(result).collect();
+        for (place, Proposed { log, plain, .. }, found) in duplicates {
+            let confirmed = match plain {
+                Some(batch) => Box::pin(self.confirm_duplicate(log, batch, found, deadline)).await,
+                None => Ok(()),
+            };
+            self.context.counts().append_duplicates.inc_by(u64::from(confirmed.is_ok()));
+            if let Some(result) = results.get_mut(place) {
+                *result = Some(confirmed.map(|()| found));
+            }
+        }
+        results
     }
 
     fn counted(
         self,
-        Proposed { log, records, bytes }: Proposed,
+        &Proposed { log, records, bytes, .. }: &Proposed,
         outcome: Result<Outcome, ProposeError>,
         took: Duration,
     ) -> Result<Acknowledged, BrokerError> {
@@ -189,7 +206,6 @@ impl Records<'_> {
     fn count_append(self, log: LogId, acknowledged: &Acknowledged, records_in: u64, bytes_in: u64) {
         let counts = self.context.counts();
         if acknowledged.duplicate {
-            counts.append_duplicates.inc();
             return;
         }
         counts.appends.inc();
@@ -230,10 +246,12 @@ impl Records<'_> {
             }
             let source = if key.is_some() { BatchSource::Repeatable } else { BatchSource::Producer };
             let batch = self.permitted(to, batch, source)?;
+            let plain = batch.producer().map(|_| batch.bytes().clone());
             let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, encrypted)?);
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
             if let Some(key) = key {
-                return Ok((Command::AppendOnce { log, append_time, owner, key: *key, batch }, records));
+                let command = Command::AppendOnce { log, append_time, owner, key: *key, batch };
+                return Ok(Prepared { command, records, plain });
             }
             let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
             let command = match (permit, resumes) {
@@ -246,7 +264,7 @@ impl Records<'_> {
                 (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
                 (None, None) => Command::Append { log, append_time, batch },
             };
-            Ok((command, records))
+            Ok(Prepared { command, records, plain })
         })
     }
 
@@ -267,12 +285,12 @@ impl Records<'_> {
         if must_wait { Err(ProposeError::NotReady { group }) } else { Ok(false) }
     }
 
-    /// Proposes a run. `command` checks a batch, and returns its command and its number of records.
+    /// Proposes a run. `prepare` checks a batch, and makes its command.
     fn submit<B>(
         self,
         progress: &mut Progress,
         run: impl IntoIterator<Item = (LogId, B)>,
-        command: impl Fn(&Destination, LogId, B) -> Result<(Command, u64), BrokerError>,
+        prepare: impl Fn(&Destination, LogId, B) -> Result<Prepared, BrokerError>,
     ) -> Submitted {
         let (at, mut run) = (self.context.effects().now(), run.into_iter().peekable());
         let to = match run.peek().map(|(log, _)| self.destination(*log)) {
@@ -284,10 +302,10 @@ impl Records<'_> {
         };
         let mut commands = Vec::with_capacity(run.size_hint().0);
         let check = |(log, batch)| {
-            let (command, records) = command(&to, log, batch)?;
+            let Prepared { command, records, plain } = prepare(&to, log, batch)?;
             let bytes = command.batch().map_or(0, |(_, batch)| plain_len(batch));
             commands.push(command);
-            Ok(Proposed { log, records, bytes })
+            Ok(Proposed { log, records, bytes, plain })
         };
         let mut batches: Vec<_> = run.map(check).collect();
         let bytes = batches.iter().flatten().map(|proposed| proposed.bytes).sum();
@@ -331,7 +349,8 @@ impl Records<'_> {
             let batch = self.permitted(to, batch, BatchSource::Letters { exceeds_limit })?;
             let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, None)?);
             let (append_time, owner) = (to.append_time, self.context.owner);
-            Ok((Command::AppendAs { log, append_time, owner, resumes: None, batch }, records))
+            let command = Command::AppendAs { log, append_time, owner, resumes: None, batch };
+            Ok(Prepared { command, records, plain: None })
         });
         self.shared.serve(&self.context.for_caller(None, None, None)).appended_alone(submitted).await
     }
@@ -373,11 +392,21 @@ pub(super) struct Submitted {
     proposals: Option<(GroupId, Proposals)>,
 }
 
-#[derive(Clone, Copy)]
+/// A batch that has passed all checks.
+struct Prepared {
+    command: Command,
+    records: u64,
+    /// The batch before its encryption, if a duplicate must have the same records: see [`super::duplicates`].
+    plain: Option<Bytes>,
+}
+
+#[derive(Clone)]
 struct Proposed {
     log: LogId,
     records: u64,
     bytes: usize,
+    /// As in [`Prepared`].
+    plain: Option<Bytes>,
 }
 
 /// The other node that leads `group`, or that takes over by the `deadline`.

@@ -175,7 +175,11 @@ fn check(
 }
 
 /// The replicas of a topic for which a client has `asked`. -1 leaves the choice to the cluster.
-fn check_replicas(asked: i16, nodes: usize, settings: &KafkaSettings) -> Result<Option<u32>, Refused> {
+pub(super) fn check_replicas(
+    asked: i16,
+    nodes: usize,
+    settings: &KafkaSettings,
+) -> Result<Option<u32>, Refused> {
     let refused = |what: String| {
         let message = format!("{what}: a topic has 1, 3 or 5, and the cluster has {nodes} nodes");
         Err((ErrorCode::INVALID_REPLICATION_FACTOR, message))

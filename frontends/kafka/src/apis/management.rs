@@ -2,6 +2,7 @@
 //! node that must make them.
 
 mod acls;
+pub(super) mod alter_partition_reassignments;
 mod bindings;
 mod changes;
 mod credentials;

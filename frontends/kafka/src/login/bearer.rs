@@ -108,7 +108,7 @@ impl TokenSession {
     ) -> Result<(RequestHeader, Response, Option<Denied>), Broken> {
         let (header, request) = (decode_header(&frame)?, decode_request(frame)?);
         if let Request::SaslHandshake(request) = request {
-            let (response, chosen) = self.next.choose(&[Mechanism::Bearer], header.version, &request);
+            let (response, chosen) = self.next.choose(&[Mechanism::Bearer], &request);
             check_keys(broker).await?;
             return Ok((
                 header,

@@ -113,22 +113,21 @@ async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
     assert_eq!(Mechanism::offered(Security::SaslPlaintext, true, false).len(), 3);
     assert_eq!(Mechanism::offered(Security::SaslTls, false, true).len(), 4);
 
-    let ask = |login: &Login, version, name: &str| {
+    let ask = |login: &Login, name: &str| {
         let request = SaslHandshakeRequest { mechanism: name.to_owned() };
-        let (response, login) = login.choose(&offered, version, &request);
+        let (response, login) = login.choose(&offered, &request);
         assert_eq!(response.mechanisms, names);
         (response.error_code, login)
     };
-    let (error, chosen) = ask(&Login::Begun, 1, "SCRAM-SHA-256");
+    let (error, chosen) = ask(&Login::Begun, "SCRAM-SHA-256");
     assert_eq!(error, ErrorCode::NONE);
     let chosen = chosen.unwrap();
-    for (login, version, name, expected) in [
-        (&Login::Begun, 0, "SCRAM-SHA-256", ErrorCode::UNSUPPORTED_VERSION),
-        (&Login::Begun, 1, "PLAIN", ErrorCode::UNSUPPORTED_SASL_MECHANISM),
-        (&Login::Begun, 1, "GSSAPI", ErrorCode::UNSUPPORTED_SASL_MECHANISM),
-        (&chosen, 1, "SCRAM-SHA-256", ErrorCode::ILLEGAL_SASL_STATE),
+    for (login, name, expected) in [
+        (&Login::Begun, "PLAIN", ErrorCode::UNSUPPORTED_SASL_MECHANISM),
+        (&Login::Begun, "GSSAPI", ErrorCode::UNSUPPORTED_SASL_MECHANISM),
+        (&chosen, "SCRAM-SHA-256", ErrorCode::ILLEGAL_SASL_STATE),
     ] {
-        let (error, login) = ask(login, version, name);
+        let (error, login) = ask(login, name);
         assert_eq!((error, login.is_err()), (expected, true));
     }
     assert_eq!(

@@ -331,6 +331,50 @@ async fn a_user_needs_the_password_and_permissions() {
     }
 }
 
+/// Sends a message of a login without a request around it. `None` if the node closes the connection instead of an answer.
+async fn say_bare(client: &mut Client, message: String) -> Option<String> {
+    let size = u32::try_from(message.len()).unwrap().to_be_bytes();
+    client.stream.write_all(&[&size, message.as_bytes()].concat()).await.unwrap();
+    client.stream.flush().await.unwrap();
+    let mut answer = vec![0; usize::try_from(client.stream.read_u32().await.ok()?).unwrap()];
+    client.stream.read_exact(&mut answer).await.unwrap();
+    Some(String::from_utf8(answer).unwrap())
+}
+
+/// Regression: the node refused version 0 of the handshake, which sarama before 1.41 uses by default. Its programs saw only
+/// the end of the connection.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_version_0_of_the_handshake_a_user_logs_in_with_bare_messages() {
+    let scene = Scene::start().await;
+    let data = scene.folder.path().join("data");
+    eventually_async("a new user", || async {
+        let mut admin = cluster::Client::connect(scene.node.native, NodeId(0), &data).await;
+        let keys = Box::new(user_keys(admin.metadata().await.cluster, "al", "x"));
+        let set = AccessRequest::SetUser { name: "al".to_owned(), keys };
+        admin.ask(protocol::Request::Access(set), &[]).await.0.ok()
+    })
+    .await;
+    for (mechanism, password) in
+        [("PLAIN", "x"), ("PLAIN", "y"), ("SCRAM-SHA-256", "x"), ("SCRAM-SHA-256", "y")]
+    {
+        let mut client = Client::over(scene.dial(scene.password(), HOST, None).await.unwrap());
+        let handshake = SaslHandshakeRequest { mechanism: mechanism.to_owned() };
+        assert_eq!(ask!(client, 0, SaslHandshake, handshake).error_code, ErrorCode::NONE);
+        let last = if mechanism == "PLAIN" {
+            format!("\0al\0{password}")
+        } else {
+            let first = "n=al,r=client";
+            proof(password, first, &say_bare(&mut client, format!("n,,{first}")).await.unwrap())
+        };
+        let is_logged_in = say_bare(&mut client, last).await.is_some();
+        assert_eq!(is_logged_in, password == "x", "{mechanism}");
+        if is_logged_in {
+            assert_eq!(ask!(client, 9, Metadata, MetadataRequest::default()).brokers.len(), 1);
+        }
+    }
+    scene.counted("tidelog_kafka_logins_failed_total", 2).await;
+}
+
 /// Story: a user without any right took all connections of a node. And of many clients that started behind one address,
 /// only a sixteenth of `limits.connections` could log in. The others were disconnected.
 #[tokio::test(flavor = "multi_thread")]

@@ -25,8 +25,11 @@ async fn until_brokers(address: SocketAddr, expected: &[i32]) {
 
 /// Story: a node had lost all others, and answered "no leader" for as long as that lasted. librdkafka asked
 /// no other node, because this one answered.
+///
+/// Regression: the node accepted new connections, and closed them. kafka-go uses the first address that accepts, so its
+/// consumers read nothing although two nodes served.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_cut_off_closes_its_connections_and_never_shortens_its_answers() {
+async fn a_node_that_is_cut_off_closes_and_refuses_connections_and_never_shortens_its_answers() {
     let (cluster, addresses) = start_for_failovers().await;
     let (mut idle, mut asking) = (Client::connect(addresses[0]).await, Client::connect(addresses[0]).await);
     let signal_others = |signal| [1, 2].map(|node| cluster.nodes[&node].signal(signal));
@@ -44,7 +47,12 @@ async fn a_node_that_is_cut_off_closes_its_connections_and_never_shortens_its_an
     // The first request may have been faster than the signals.
     assert!(codes.iter().skip(1).all(|code| *code == ErrorCode::LEADER_NOT_AVAILABLE), "{codes:?}");
     assert!(idle.receive(ApiKey::Metadata, 9).await.is_none());
-    assert!(try_metadata(&mut Client::connect(addresses[0]).await, request()).await.is_none());
+    eventually_async("the node refuses connections, and keeps its port", async || {
+        let connected = TcpStream::connect(addresses[0]).await;
+        connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+            && std::net::TcpListener::bind(addresses[0]).is_err()
+    })
+    .await;
 
     signal_others(Signal::CONT);
     until_brokers(addresses[0], &[0, 1, 2]).await;

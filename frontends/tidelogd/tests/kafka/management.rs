@@ -102,3 +102,78 @@ async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings()
         assert_eq!(names.map(|name| value(name).unwrap()), [&node.to_string(), "3", "2", "-1"]);
     }
 }
+
+/// The error code for each of these partitions of the topic, with its new replicas.
+async fn reassign(from: SocketAddr, may_change: bool, asked: &[(i32, Option<&[i32]>)]) -> Vec<ErrorCode> {
+    let partitions = asked.iter().map(|(partition_index, replicas)| ReassignablePartition {
+        partition_index: *partition_index,
+        replicas: replicas.map(<[i32]>::to_vec),
+    });
+    let request = AlterPartitionReassignmentsRequest {
+        allow_replication_factor_change: may_change,
+        topics: vec![ReassignableTopic { name: TOPIC.to_owned(), partitions: partitions.collect() }],
+        ..Default::default()
+    };
+    let mut found = ask!(Client::connect(from).await, 1, AlterPartitionReassignments, request);
+    found.responses.remove(0).partitions.into_iter().map(|partition| partition.error_code).collect()
+}
+
+/// Waits as a tool does, until no reassignment is listed. Then returns the replicas of each partition.
+async fn reassigned(from: SocketAddr) -> Vec<Vec<i32>> {
+    let mut client = Client::connect(from).await;
+    eventually_async("the end of the reassignments", async || {
+        let found = ask!(client, 0, ListPartitionReassignments, ListPartitionReassignmentsRequest::default());
+        found.error_code == ErrorCode::NONE && found.topics.is_empty()
+    })
+    .await;
+    let mut found = ask!(client, 9, Metadata, metadata_of(TOPIC));
+    found.topics.remove(0).partitions.into_iter().map(|partition| partition.replica_nodes).collect()
+}
+
+/// Regression: a topic that asked for 2 replicas got 3, and no node served `AlterPartitionReassignments`. So Terraform's provider
+/// deleted the topic and created it again, at each `apply` of an unchanged file.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reassignment_changes_the_number_of_replicas_but_never_below_the_minimum() {
+    const OK: ErrorCode = ErrorCode::NONE;
+    const REFUSED: ErrorCode = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
+    let (cluster, addresses) = start().await;
+    let from = addresses[0];
+    let new = protocol::NewChannel {
+        name: TOPIC.to_owned(),
+        partitions: 2,
+        replicas: Some(1),
+        segment_bytes: None,
+    };
+    eventually_async("a topic with one replica", async || {
+        let request = protocol::Request::CreateChannels {
+            channels: vec![new.clone()],
+            options: protocol::ChannelOptions::default(),
+        };
+        let mut client = cluster.client(controller(&addresses).await.try_into().unwrap()).await;
+        drop(client.ask(request, &[]).await);
+        client.metadata().await.channels.iter().any(|channel| channel.state == protocol::ChannelState::Active)
+    })
+    .await;
+    let before = reassigned(from).await;
+    let [first, second] = [before[0][0], before[1][0]];
+    let [first_two, second_two] = [first, second].map(|node| [node, (node + 1) % 3]);
+    let both = [(0, Some(&first_two[..])), (1, Some(&second_two[..]))];
+
+    assert_eq!(reassign(from, true, &[(0, Some(&[first]))]).await, [OK], "its present node");
+    for replicas in [&first_two[1..], &[], &[first, first], &[first, 7], &first_two] {
+        assert_eq!(reassign(from, true, &[(0, Some(replicas))]).await, [REFUSED], "{replicas:?}");
+    }
+    assert_eq!(reassign(from, true, &[both[0], (1, Some(&[second]))]).await, [REFUSED, OK]);
+    assert_eq!(reassign(from, false, &both).await, [ErrorCode::INVALID_REPLICATION_FACTOR; 2]);
+    assert_eq!(
+        reassign(from, true, &[(0, None), (2, Some(&[first]))]).await,
+        [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]
+    );
+    assert_eq!(reassigned(from).await, before);
+
+    let numbers = async || reassigned(from).await.iter().map(Vec::len).collect::<Vec<_>>();
+    assert_eq!(reassign(from, true, &both).await, [OK; 2]);
+    assert_eq!(numbers().await, [3, 3], "2 is rounded up");
+    assert_eq!(reassign(from, true, &[(0, Some(&[0])), (1, Some(&[0]))]).await, [OK; 2]);
+    assert_eq!(numbers().await, [3, 3], "1 is below `kafka.replicas_min`");
+}

@@ -129,3 +129,19 @@ async fn a_refusal_counts_although_the_log_was_not_found() {
     // Only a connection that remembers the refusal knows that this is the oldest batch.
     assert_eq!(producer.send(&[1], None).await, [GAP]);
 }
+
+/// Regression: after a failed send, sarama gave other records an epoch and a sequence number that it had used. The node
+/// acknowledged and dropped them. sarama also takes `DUPLICATE_SEQUENCE_NUMBER` for a success.
+#[tokio::test(flavor = "multi_thread")]
+async fn other_records_with_a_used_sequence_number_get_an_error_that_clients_report() {
+    let (_cluster, addresses) = start_alone().await;
+    let mut producer = Producer::start(created(addresses[0]).await).await;
+    assert_eq!(producer.send(&[0, 0], None).await, [STORED, STORED]);
+    let stored = producer.log().await;
+
+    let other = stamped(9..10, Some(ProducerStamp { id: producer.id, epoch: 0, first_sequence: 0 }));
+    let refused = produced(producer.client.ask(9, Request::Produce(produce(0, other, -1))).await);
+    assert_eq!(refused.error_code, ErrorCode::INVALID_RECORD);
+    assert_eq!(producer.log().await, stored);
+    assert_eq!(producer.send(&[0, 1], None).await, [STORED, STORED]);
+}

@@ -23,8 +23,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Waits while the node refuses connections, as it does while it is cut off.
     pub(crate) async fn connect(address: SocketAddr) -> Self {
-        Self::over(TcpStream::connect(address).await.unwrap())
+        Self::over(tidelog_testkit::eventually_async("a connection", || TcpStream::connect(address)).await)
     }
 
     pub(crate) fn over(stream: impl Stream + 'static) -> Self {

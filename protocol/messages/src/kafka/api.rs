@@ -153,6 +153,7 @@ apis! {
     42 DeleteGroups DeleteGroupsRequest DeleteGroupsResponse 0..=2 2;
     43 ElectLeaders ElectLeadersRequest ElectLeadersResponse 0..=2 2;
     44 IncrementalAlterConfigs IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse 0..=1 1;
+    45 AlterPartitionReassignments AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse 0..=1 0;
     46 ListPartitionReassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse 0..=0 0;
     47 OffsetDelete OffsetDeleteRequest OffsetDeleteResponse 0..=0 NEVER;
     48 DescribeClientQuotas DescribeClientQuotasRequest DescribeClientQuotasResponse 0..=1 1;

@@ -98,6 +98,7 @@ error_codes! {
     81 GROUP_MAX_SIZE_REACHED "The group has too many members."
     82 FENCED_INSTANCE_ID "Another member has taken over the instance id."
     84 ELECTION_NOT_NEEDED "The preferred leader leads already."
+    85 NO_REASSIGNMENT_IN_PROGRESS "The replicas of the partition are not moving."
     86 GROUP_SUBSCRIBED_TO_TOPIC "The group reads this topic."
     87 INVALID_RECORD "The batch breaks a rule for producers."
     88 UNSTABLE_OFFSET_COMMIT "A transaction has not decided the offsets yet."

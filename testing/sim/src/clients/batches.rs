@@ -86,6 +86,17 @@ pub(super) fn forged(producer: ProducerStamp, shape: Shape, chance: &mut Chance)
     build(producer, 2, shape, time, chance)
 }
 
+/// Three forged batches with the same producer and first sequence number: one, its retry with another time, and other records.
+#[must_use]
+pub(super) fn reusing(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<[Batch; 3]> {
+    let seed = chance.draw();
+    let at = |age_ms: i64| {
+        build(producer, 2, shape, TimestampMs(FORGED_BEFORE_MS - age_ms), &mut Chance::new(seed))
+    };
+    let age_ms = 1 + chance.below(1 << 30).cast_signed();
+    Some([at(age_ms)?, at(age_ms + 1)?, forged(producer, shape, chance)?])
+}
+
 fn build(
     producer: ProducerStamp,
     records_max: u64,

@@ -3,17 +3,22 @@
 //! - It sends batches with the id and the next sequence number of another client's producer, or with a higher epoch.
 //! - It uses ever new producer ids and transactional ids, so that the tables fill.
 //! - It also takes new transactional ids as the principal of the other clients, which evicts theirs.
+//! - It gives the sequence numbers of its batches to other records, and retries batches with other times.
 //!
-//! It expects nothing. The checkers of the other clients must hold all the same.
+//! It expects only that a log tells its retries from its other records. The checkers of the other clients must hold all the same.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use tidelog_broker::{BrokerError, Produced};
 use tidelog_messages::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_messages::protocol::AccessRequest;
 use tidelog_state::machine::TableSizes;
-use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::ids::{NodeId, ProducerId};
+use tidelog_wire::batch::{Batch, BatchLimits, ProducerStamp};
+use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::records::Records;
 
-use super::batches::{Shape, forged};
+use super::batches::{Shape, forged, reusing};
 use super::protocol::{Call, ClientId, Request, Response, Topic, TransactionRequest};
 use super::{Client, Context};
 use crate::chance::Chance;
@@ -71,6 +76,16 @@ pub(super) struct Intruder {
     missing: Vec<ResourceKind>,
     /// The node to which a response has referred it last.
     leader: Option<NodeId>,
+    /// The batches that logs have appended for it, by their base offsets.
+    stored: BTreeMap<(LogId, Offset), Content>,
+}
+
+/// The key and the value of each record in a batch.
+type Content = Vec<(Option<Bytes>, Option<Bytes>)>;
+
+fn content_of(batch: &Bytes) -> Option<Content> {
+    let records = Records::of(Batch::parse(batch.clone(), BatchLimits::CAP).ok()?).ok()?;
+    records.map(|record| record.ok().map(|record| (record.key, record.value))).collect()
 }
 
 impl Client for Intruder {
@@ -83,19 +98,24 @@ impl Client for Intruder {
             } else if context.settings.transactions.clients > 0 && context.chance.one_in(2) {
                 self.take_ids(context);
             } else if let Some(next) = context.next_batch.clone() {
-                write(&next, context);
+                if context.chance.one_in(4) { reuse(&next, context) } else { write(&next, context) }
             }
         }
         context.chance.between(20_000, 300_000)
     }
 
-    fn hears(&mut self, _: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
+    fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
         if let Response::Produced(results) = &response {
             let is_full =
                 |one: &Produced| matches!(one.result, Some(Err(BrokerError::TooManyProducers { .. })));
             let is_stored = |one: &Produced| matches!(one.result, Some(Ok(_)));
             context.coverage.add(Seen::ProducersFull, u64::from(results.iter().any(is_full)));
             context.coverage.add(Seen::Forged, u64::from(results.iter().any(is_stored)));
+            if let Request::Produce { batches, .. } = &call.request {
+                for ((_, batch), produced) in batches.iter().zip(results) {
+                    self.check_answer(batch, produced, context)?;
+                }
+            }
         } else if matches!(response, Response::Done) {
             self.missing.pop();
         } else if !matches!(response, Response::Run(_)) {
@@ -107,7 +127,49 @@ impl Client for Intruder {
 
 impl Intruder {
     pub(super) fn new() -> Self {
-        Self { missing: vec![ResourceKind::Transaction, ResourceKind::Channel], leader: None }
+        Self {
+            missing: vec![ResourceKind::Transaction, ResourceKind::Channel],
+            leader: None,
+            stored: BTreeMap::new(),
+        }
+    }
+
+    /// Checks the answer to a batch against the batch that the log has appended at the same place.
+    fn check_answer(
+        &mut self,
+        batch: &Bytes,
+        produced: &Produced,
+        context: &mut Context<'_>,
+    ) -> Result<(), Violation> {
+        let (Some(log), Some(result), Some(sent)) = (produced.log, &produced.result, content_of(batch))
+        else {
+            return Ok(());
+        };
+        match result {
+            Ok(acknowledged) if acknowledged.duplicate => {
+                let base = acknowledged.base_offset;
+                let differs = self.stored.get(&(log, base)).is_some_and(|stored| *stored != sent);
+                if differs && !context.oracles.log_start.may_be_removed(log, base) {
+                    let seen = format!("log {log}: {acknowledged:?}, but it has other records there");
+                    return Err(Violation::of("a delivered batch is stored", seen));
+                }
+            }
+            Ok(acknowledged) => {
+                self.stored.insert((log, acknowledged.base_offset), sent);
+            }
+            Err(error @ BrokerError::OtherRecords { offset, .. }) => {
+                context.coverage.note(Seen::OtherRecordsRefused);
+                let stored = self.stored.range((log, Offset::ZERO)..=(log, *offset)).next_back();
+                let is_retry = stored.is_some_and(|((_, base), stored)| {
+                    *stored == sent && *offset < base.plus(tidelog_wire::lengths::wide(stored.len()))
+                });
+                if is_retry {
+                    return Err(Violation::of("a true retry is never refused", error.to_string()));
+                }
+            }
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     fn take_ids(&self, context: &mut Context<'_>) {
@@ -137,6 +199,16 @@ fn write(next: &NextBatch, context: &mut Context<'_>) {
     };
     for stamp in stamps {
         let Some(batch) = forged(stamp, Shape::of(context), context.chance) else { continue };
+        let batches = vec![(next.partition, batch.into_bytes())];
+        context.send(next.leader, Request::Produce { topic: next.topic.clone(), batches });
+    }
+}
+
+/// Sends a first batch, its retry, and other records with its sequence numbers.
+fn reuse(next: &NextBatch, context: &mut Context<'_>) {
+    let id = ProducerId(next.stamp.id.get() + context.chance.below(200).cast_signed());
+    let stamp = ProducerStamp { id, epoch: 0, first_sequence: 0 };
+    for batch in reusing(stamp, Shape::of(context), context.chance).into_iter().flatten() {
         let batches = vec![(next.partition, batch.into_bytes())];
         context.send(next.leader, Request::Produce { topic: next.topic.clone(), batches });
     }

@@ -285,7 +285,11 @@ impl Producer {
         };
         let (log, result) = produced.map_or((None, None), |produced| (produced.log, produced.result));
         let unknown = |error: &BrokerError| {
-            matches!(error, BrokerError::Propose(ProposeError::MayHaveCommitted { .. }))
+            matches!(
+                error,
+                BrokerError::Propose(ProposeError::MayHaveCommitted { .. })
+                    | BrokerError::RetryUnverified { .. }
+            )
         };
         let error = match (log, result) {
             (Some(log), Some(Ok(acknowledged))) => {

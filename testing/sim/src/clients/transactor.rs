@@ -415,7 +415,10 @@ impl Transactor {
         let is_doubtful = matches!(target(&step), Some(Target::Log(log)) if self.doubtful.contains(&log));
         match response {
             Response::Disconnected
-            | Response::Failed(BrokerError::Propose(ProposeError::MayHaveCommitted { .. })) => {
+            | Response::Failed(
+                BrokerError::Propose(ProposeError::MayHaveCommitted { .. })
+                | BrokerError::RetryUnverified { .. },
+            ) => {
                 self.unanswered(step, context);
             }
             Response::Failed(error @ (BrokerError::Propose(_) | BrokerError::NotReady { .. })) => {

@@ -72,6 +72,8 @@ struct Log {
     expired: Offset,
     /// By compaction under earlier settings.
     compactable: Offset,
+    /// By the starts and the goals of compaction that the log has had.
+    removed: Offset,
 }
 
 #[derive(Debug)]
@@ -224,6 +226,17 @@ impl LogStart {
         self.logs.get(&log).is_some_and(|log| start <= log.asked)
     }
 
+    /// Whether a log start or a goal of compaction has passed `offset`.
+    pub(crate) fn may_be_removed(&self, log: LogId, offset: Offset) -> bool {
+        self.logs.get(&log).is_some_and(|log| offset < log.removed)
+    }
+
+    fn removes(&mut self, log: LogId, end: Offset) {
+        if let Some(log) = self.logs.get_mut(&log) {
+            log.removed = log.removed.max(end);
+        }
+    }
+
     /// Whether nothing but `retention.finished` explains a log start now.
     pub(crate) fn is_by_finished(&self, log: LogId, start: Offset) -> bool {
         let policy = self.policies.of(log.generation);
@@ -248,6 +261,7 @@ impl LogStart {
     /// # Errors
     /// No client has requested a start that high, and the channel has always kept more.
     pub(crate) fn starts(&mut self, id: LogId, start: Offset, now: TimestampMs) -> Result<()> {
+        self.removes(id, start);
         let is_new = |log: &&Log| {
             log.asked.max(log.expired) < start
                 && log.batches.first().is_some_and(|first| first.offsets.start < start)
@@ -277,6 +291,7 @@ impl LogStart {
     /// # Errors
     /// The channel was never compacted with these records, or they are too young.
     pub(crate) fn compacts(&mut self, id: LogId, end: Offset, now: TimestampMs) -> Result<()> {
+        self.removes(id, end);
         // Nobody reads the records below the log start.
         let gone = self
             .logs

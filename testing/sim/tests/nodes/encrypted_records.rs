@@ -219,8 +219,74 @@ fn records_that_only_the_archive_has_are_read_and_found_by_time() {
     });
 }
 
+/// The batch of a new producer with these keys, as the leader of `group` answers it: whether it is a duplicate.
+async fn first_batch(
+    cluster: &Cluster,
+    group: GroupId,
+    log: LogId,
+    keys: &[u8],
+) -> Result<bool, BrokerError> {
+    let stamp = ProducerStamp { id: tidelog_wire::ids::ProducerId(7), epoch: 0, first_sequence: 0 };
+    let (broker, batch) = (cluster.broker_that_leads(group), with_keys(keys, Some(stamp)).into_bytes());
+    Ok(broker.records().append(&Request::Produce { log }, batch).await.await?.duplicate)
+}
+
+/// Waits until the leader of `group` has no record of `log` on its disk.
+async fn leave_only_to_archive(cluster: &Cluster, group: GroupId, log: LogId) {
+    cluster.leave_to_archive(log).await;
+    let leader = cluster.node(cluster.node(0).leader(group).unwrap().0);
+    let is_empty = |_: &Cluster| leader.reader(log).is_some_and(|reader| reader.start() == reader.end());
+    cluster.wait("the leader has no record", is_empty).await;
+}
+
+#[test]
+fn a_retry_is_compared_with_the_encrypted_records_that_compaction_has_left() {
+    cluster().play(async |cluster| {
+        let (group, log) = cluster.begin_encrypted().await;
+        let send = async |keys: &[u8]| first_batch(cluster, group, log, keys).await;
+        let other_at = |offset| Err(BrokerError::OtherRecords { log, offset: Offset(offset) });
+        assert_eq!(send(&[1, 2, 3]).await, Ok(false));
+        cluster.rotate_keys(1).await;
+        assert_eq!(send(&[1, 2, 3]).await, Ok(true));
+        assert_eq!(send(&[9, 2, 3]).await, other_at(3));
+
+        cluster.produce_keys(group, log, &[1, 3]).await;
+        cluster.compact_segment(group, log, 3, 8).await;
+        assert_eq!(send(&[1, 2, 3]).await, Ok(true));
+        assert_eq!(send(&[9, 2, 9]).await, Ok(true));
+        assert_eq!(send(&[1, 9, 3]).await, other_at(4));
+    });
+}
+
+#[test]
+fn a_retry_is_compared_with_records_that_only_the_archive_has() {
+    cluster().with_archive().play(async |cluster| {
+        let (group, log) = cluster.begin_encrypted().await;
+        assert_eq!(first_batch(cluster, group, log, &[1, 2]).await, Ok(false));
+        leave_only_to_archive(cluster, group, log).await;
+        cluster.store.as_ref().unwrap().calm_down();
+        assert_eq!(first_batch(cluster, group, log, &[1, 2]).await, Ok(true));
+        let refused = BrokerError::OtherRecords { log, offset: Offset(4) };
+        assert_eq!(first_batch(cluster, group, log, &[1, 9]).await, Err(refused));
+    });
+}
+
+#[test]
+fn a_retry_whose_original_cannot_be_read_is_neither_acknowledged_nor_refused_for_good() {
+    cluster().with_archive().play(async |cluster| {
+        let (group, log) = cluster.begin_encrypted().await;
+        assert_eq!(first_batch(cluster, group, log, &[1, 2]).await, Ok(false));
+        leave_only_to_archive(cluster, group, log).await;
+        cluster.store.as_ref().unwrap().fall_silent();
+        let error = first_batch(cluster, group, log, &[1, 2]).await.unwrap_err();
+        assert!(matches!(error, BrokerError::RetryUnverified { .. }), "{error}");
+        assert_eq!(error.reply().retry, tidelog_messages::protocol::Retry::MayHaveCommitted);
+    });
+}
+
 #[test]
 fn these_scenarios_catch_their_defects() {
+    assert_caught(Defect::AckOtherRecords, a_retry_is_compared_with_records_that_only_the_archive_has);
     assert_caught(
         Defect::RetryHashesCiphertext,
         a_retry_after_an_abort_is_recognized_across_enable_and_rotate,

@@ -1,4 +1,4 @@
-//! Makes the changes of users, rules or quotas in one request, one after the other.
+//! Makes the changes of users, rules, quotas or replicas in one request, one after the other.
 //!
 //! Each attempt takes seconds if the meta group has no leader. So the first such failure ends the attempts, and the
 //! later changes get an error that clients retry.
@@ -27,10 +27,15 @@ impl<'a> Changes<'a> {
 
     /// Returns once the change is durable on a majority. After `REQUEST_TIMED_OUT`, its fate is unknown.
     pub(super) async fn make(&mut self, change: AccessRequest) -> Result<(), Refused> {
+        self.request(Request::Access(change)).await
+    }
+
+    /// As [`Changes::make`], for any change of the catalogue.
+    pub(super) async fn request(&mut self, change: Request) -> Result<(), Refused> {
         if let Some(ended) = &self.ended {
             return Err(ended.clone());
         }
-        let Err(reply) = self.broker.call(Request::Access(change), Bytes::new()).await else { return Ok(()) };
+        let Err(reply) = self.broker.call(change, Bytes::new()).await else { return Ok(()) };
         if reply.retry != Retry::Never {
             let message =
                 "nothing was done, because the cluster did not confirm an earlier change of this request";

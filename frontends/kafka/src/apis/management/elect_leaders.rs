@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_broker::{Broker, Election};
+use tidelog_broker::{Broker, Election, PartitionGroup};
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::{
     ElectLeadersRequest, ElectLeadersResponse, ElectLeadersTopic, ErrorCode, PartitionElectionResult,
     ReplicaElectionResult,
 };
-use tidelog_wire::ids::GroupId;
 
 use crate::errors::{self, Refused};
 
@@ -23,7 +22,7 @@ const UNCLEAN: i8 = 1;
 const TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The groups of the partitions of each topic.
-type Topics = BTreeMap<String, Vec<GroupId>>;
+type Topics = BTreeMap<String, Vec<PartitionGroup>>;
 
 pub(super) async fn answer(broker: &Broker, request: ElectLeadersRequest) -> ElectLeadersResponse {
     let ElectLeadersRequest { election_type, topic_partitions, timeout_ms } = request;
@@ -39,7 +38,7 @@ pub(super) async fn answer(broker: &Broker, request: ElectLeadersRequest) -> Ele
         return response(asked, |_, _| Some(Err((ErrorCode::POLICY_VIOLATION, message.to_owned()))));
     }
     let group_of =
-        |topic: &str, partition: i32| topics.get(topic)?.get(usize::try_from(partition).ok()?).copied();
+        |topic: &str, partition: i32| Some(topics.get(topic)?.get(usize::try_from(partition).ok()?)?.group);
     let mut groups = BTreeSet::new();
     for ElectLeadersTopic { topic, partitions } in &asked {
         groups.extend(partitions.iter().filter_map(|partition| group_of(topic, *partition)));

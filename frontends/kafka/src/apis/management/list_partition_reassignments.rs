@@ -1,7 +1,10 @@
-//! `ListPartitionReassignments`: the replicas that the cluster moves by itself, for example from a node that drains.
+//! `ListPartitionReassignments`: the replicas that the cluster moves, for example from a node that drains.
 //!
 //! A replica moves while the catalogue wants other members than the leader of its group has reported. Every node has
 //! both, so it can answer for groups without a replica on it.
+//!
+//! Tools take an empty list for the end of a change of the number of replicas. So a partition is listed from that change on,
+//! also before the cluster has chosen its nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +28,7 @@ pub(super) async fn answer(
     }
 }
 
-async fn list(
+pub(super) async fn list(
     broker: &Broker,
     request: ListPartitionReassignmentsRequest,
 ) -> Result<Vec<OngoingTopicReassignment>, Refused> {
@@ -36,6 +39,7 @@ async fn list(
     }
     let moves: BTreeMap<_, _> =
         members.groups.iter().filter_map(|group| Some((group.group, moving(group)?))).collect();
+    let staying: BTreeMap<_, _> = members.groups.iter().map(|group| (group.group, staying(group))).collect();
     let asked: Option<BTreeSet<(&str, i32)>> = request.topics.as_ref().map(|topics| {
         let topics = topics.iter();
         topics
@@ -44,14 +48,21 @@ async fn list(
     });
     let topics = topics.iter().filter_map(|(name, groups)| {
         let is_asked = |index| asked.as_ref().is_none_or(|asked| asked.contains(&(name.as_str(), index)));
-        let partitions = (0..).zip(groups).filter_map(|(partition_index, group)| {
-            let found = moves.get(group).filter(|_| is_asked(partition_index))?;
+        let partitions = (0..).zip(groups).filter_map(|(partition_index, partition)| {
+            let waiting = || staying.get(&partition.group).filter(|_| partition.awaits_plan);
+            let found = moves.get(&partition.group).or_else(waiting).filter(|_| is_asked(partition_index))?;
             Some(OngoingPartitionReassignment { partition_index, ..found.clone() })
         });
         let partitions: Vec<_> = partitions.collect();
         (!partitions.is_empty()).then(|| OngoingTopicReassignment { name: name.clone(), partitions })
     });
     Ok(topics.collect())
+}
+
+/// A partition of `group` to which no replica is added yet, and from which none is removed.
+fn staying(group: &MemberGroup) -> OngoingPartitionReassignment {
+    let replicas = group.wanted.iter().map(|wanted| number_of(wanted.node)).collect();
+    OngoingPartitionReassignment { replicas, ..Default::default() }
 }
 
 /// The move of each partition of `group`, if it has one. A node whose replica is replaced counts as added.

@@ -314,7 +314,11 @@ async fn quotas_are_set_filtered_and_removed_and_a_refused_change_sets_nothing()
 }
 
 /// The error of each API, with the permission on the cluster that it needs.
-async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 10] {
+async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 11] {
+    let settings =
+        crate::KafkaSettings { auto_create: false, default_partitions: 1, replicas_min: 3, queued_logins: 1 };
+    let reassigned =
+        super::alter_partition_reassignments::answer(broker, &settings, Default::default()).await;
     let reassignments = list_partition_reassignments::answer(broker, Default::default()).await;
     [
         (describe(broker, filter(ANY, None, ANY)).await.error_code, "describe"),
@@ -327,6 +331,7 @@ async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 10] {
         (describe_quorum::answer(broker, &Default::default()).await.error_code, "describe"),
         (elect_leaders::answer(broker, Default::default()).await.error_code, "alter"),
         (reassignments.error_code, "describe"),
+        (reassigned.error_code, "alter"),
     ]
 }
 

@@ -41,6 +41,47 @@ messages! {
         error_message: Option<String>,
     }
 
+    /// Asks for other replicas of partitions.
+    pub struct AlterPartitionReassignmentsRequest {
+        timeout_ms: i32 = 60_000,
+        allow_replication_factor_change: bool [1..] = true,
+        topics: Vec<ReassignableTopic>,
+    }
+
+    /// Partitions of one topic.
+    pub struct ReassignableTopic {
+        name: String,
+        partitions: Vec<ReassignablePartition>,
+    }
+
+    /// One partition. Without `replicas`, its reassignment is to be cancelled.
+    pub struct ReassignablePartition {
+        partition_index: i32,
+        replicas: Option<Vec<i32>>,
+    }
+
+    /// The result for each partition of the request.
+    pub struct AlterPartitionReassignmentsResponse {
+        throttle_time_ms: i32,
+        allow_replication_factor_change: bool [1..] = true,
+        error_code: ErrorCode,
+        error_message: Option<String>,
+        responses: Vec<ReassignableTopicResponse>,
+    }
+
+    /// The results for one topic.
+    pub struct ReassignableTopicResponse {
+        name: String,
+        partitions: Vec<ReassignablePartitionResponse>,
+    }
+
+    /// The result for one partition.
+    pub struct ReassignablePartitionResponse {
+        partition_index: i32,
+        error_code: ErrorCode,
+        error_message: Option<String>,
+    }
+
     /// Asks which replicas move. Without topics, for all of them.
     pub struct ListPartitionReassignmentsRequest {
         timeout_ms: i32 = 60_000,
