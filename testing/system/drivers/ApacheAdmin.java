@@ -63,8 +63,8 @@ public final class ApacheAdmin {
             test.filters();
             test.quorumAndSettings();
             test.elections();
-            test.replicas();
             test.reassignments();
+            test.replicas();
             test.pages();
         } catch (Throwable error) {
             error.printStackTrace();

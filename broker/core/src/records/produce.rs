@@ -203,6 +203,7 @@ impl Records<'_> {
         budget.note_refused(self.context.principal.clone(), stored);
     }
 
+    /// Duplicates are counted later, once they are confirmed.
     fn count_append(self, log: LogId, acknowledged: &Acknowledged, records_in: u64, bytes_in: u64) {
         let counts = self.context.counts();
         if acknowledged.duplicate {

@@ -98,7 +98,8 @@ impl Client for Intruder {
             } else if context.settings.transactions.clients > 0 && context.chance.one_in(2) {
                 self.take_ids(context);
             } else if let Some(next) = context.next_batch.clone() {
-                if context.chance.one_in(4) { reuse(&next, context) } else { write(&next, context) }
+                let send = if context.chance.one_in(4) { reuse } else { write };
+                send(&next, context);
             }
         }
         context.chance.between(20_000, 300_000)

@@ -246,12 +246,14 @@ fn a_retry_is_compared_with_the_encrypted_records_that_compaction_has_left() {
         let send = async |keys: &[u8]| first_batch(cluster, group, log, keys).await;
         let other_at = |offset| Err(BrokerError::OtherRecords { log, offset: Offset(offset) });
         assert_eq!(send(&[1, 2, 3]).await, Ok(false));
+        cluster.produce_keys(group, log, &[1, 3]).await;
         cluster.rotate_keys(1).await;
         assert_eq!(send(&[1, 2, 3]).await, Ok(true));
         assert_eq!(send(&[9, 2, 3]).await, other_at(3));
 
-        cluster.produce_keys(group, log, &[1, 3]).await;
-        cluster.compact_segment(group, log, 3, 8).await;
+        let goal = cluster.compact_segment(group, log, 3, 8).await;
+        let has_compacted = |number| cluster.node(number).reader(log).unwrap().compacted().has_reached(goal);
+        cluster.wait("all replicas compact", |_| (0..NODES).all(has_compacted)).await;
         assert_eq!(send(&[1, 2, 3]).await, Ok(true));
         assert_eq!(send(&[9, 2, 9]).await, Ok(true));
         assert_eq!(send(&[1, 9, 3]).await, other_at(4));
