@@ -422,6 +422,14 @@ impl Channels<'_> {
         self.read_cursors(log, name, |handle| handle.readers().cursors(log)).await
     }
 
+    /// As [`Channels::cursors`] for all names, but a cursor does not rise to the log start.
+    ///
+    /// # Errors
+    /// As [`Channels::cursors`].
+    pub async fn cursors_as_set(self, log: LogId) -> Result<Vec<CursorInfo>, BrokerError> {
+        self.read_cursors(log, None, |handle| handle.readers().cursors_as_set(log)).await
+    }
+
     /// As [`Channels::cursors`], with the positions that `read` returns.
     pub(crate) async fn read_cursors(
         self,

@@ -29,7 +29,7 @@ pub(crate) enum MirrorError {
     )]
     NotAdopted { channel: String, reason: String },
     #[error(
-        "E2504 the source does not show the topic `{channel}` that was copied; nothing was changed: check the permissions of the \
+        "E2504 the source does not show the topic `{channel}` that was copied, so its channel stays as it is: check the permissions of the \
          mirror's user; if the topic is gone, keep its records with `tidelog mirror failover --topics {channel}`, or delete the channel"
     )]
     NotAtSource { channel: String },
@@ -51,8 +51,8 @@ pub(crate) enum MirrorError {
     )]
     NotReported { place: String },
     #[error(
-        "E2509 {place} is unproven: compaction at the source may have removed tombstones before they were copied: run `tidelog mirror \
-         verify`, and `tidelog mirror recopy` if that finds a difference"
+        "E2509 {place} is unproven: compaction at the source may have removed tombstones, or the evidence of lost records: run \
+         `tidelog mirror verify`, and `tidelog mirror recopy` if that finds a difference"
     )]
     Unproven { place: String },
     #[error("E2510 mirror `{name}` is paused: continue with `tidelog mirror resume {name}`")]
@@ -96,6 +96,11 @@ pub(crate) enum MirrorError {
          copy-tail {name} --to {name} --prefix lost.`, or give them up with --accept-loss"
     )]
     NotSaved { name: String, place: String },
+    #[error(
+        "E2582 {place} ends at offset {end}, and the log of its source at {log_end}: the source may have acknowledged these records, \
+         but serves them only once enough replicas have them; bring its replicas back, or lower its `min.insync.replicas`"
+    )]
+    AboveWatermark { place: String, end: Offset, log_end: u64 },
 }
 
 pub(crate) fn place(channel: &str, partition: Partition) -> String {

@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use tidelog_broker::{Context, epoch_base_at};
 use tidelog_messages::kafka::{ErrorCode, MetadataResponseTopic};
 use tidelog_messages::protocol::{
-    CopyState, ErrorReply, EventKind, MIRROR_PATTERNS_MAX, MirrorAnswer, MirrorCreation, MirrorPlan,
-    MirrorRequest, MirrorSpec, MirrorState, Request, matches_pattern,
+    CopyState, ErrorReply, EventKind, MIRROR_PATTERNS_MAX, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorCreation,
+    MirrorPlan, MirrorProblem, MirrorRequest, MirrorSpec, MirrorState, Request, matches_pattern,
 };
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
@@ -143,7 +143,7 @@ async fn retry_everywhere(mirrors: &Mirrors, name: &str) -> Result<(), MirrorErr
     join_all(calls).await.into_iter().collect()
 }
 
-/// Deletes a channel only if the source shows its topic now. Otherwise the channel may be the last copy.
+/// Deletes a channel only if the source shows its topic now. Otherwise the channel may be the last copy, and stays.
 pub(crate) async fn recopy(
     mirrors: &Mirrors,
     caller: &Context,
@@ -158,7 +158,7 @@ pub(crate) async fn recopy(
         MirrorState::Paused => return Err(MirrorError::Paused { name: name.to_owned() }.into()),
         MirrorState::Promoted => return Err(refused(MirrorRefusal::Promoted { name: name.to_owned() })),
     }
-    let channels = if topics.is_empty() {
+    let mut channels = if topics.is_empty() {
         broken(mirrors, &catalogue, name).await?
     } else {
         let replaceable = catalogue
@@ -166,31 +166,33 @@ pub(crate) async fn recopy(
             .filter(|one| !catalogue.is_writable(one.generation) && mirror.follows(&one.name));
         replaceable.filter(|channel| is_selected(topics, &channel.name)).collect()
     };
-    let mut names: Vec<String> = channels.iter().map(|channel| channel.name.clone()).collect();
-    names.sort_unstable();
-    check_patterns(name, topics, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
-    if !names.is_empty() {
-        let source = mirrors.client(name, None).metadata(Some(&names)).await?;
-        check_other_cluster(mirrors, name, &source.cluster_id)?;
-        let is_missing =
-            |name: &&String| source.topics.get(*name).is_none_or(|topic| topic.error_code != ErrorCode::NONE);
-        if let Some(channel) = names.iter().find(is_missing).cloned() {
-            return Err(MirrorError::NotAtSource { channel }.into());
-        }
-        if !accept_loss {
-            check_saved(mirrors, name, &channels, &source.cluster_id).await?;
-        }
-        let generations = channels.iter().map(|channel| channel.generation).collect();
-        change(
-            mirrors,
-            caller,
-            name,
-            mirror.id,
-            MirrorChange::Recopy { generations, cluster_id: source.cluster_id },
-        )
-        .await?;
+    channels.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    let names = |channels: &[&Channel]| Vec::from_iter(channels.iter().map(|channel| channel.name.clone()));
+    check_patterns(name, topics, &Vec::from_iter(channels.iter().map(|channel| channel.name.as_str())))?;
+    if channels.is_empty() {
+        return Ok(MirrorAnswer::Recopied { channels: Vec::new(), kept: Vec::new() });
     }
-    Ok(MirrorAnswer::Changed { channels: names })
+    let source = mirrors.client(name, None).metadata(Some(&names(&channels))).await?;
+    check_other_cluster(mirrors, name, &source.cluster_id)?;
+    let is_shown = |channel: &&Channel| {
+        source.topics.get(&channel.name).is_some_and(|topic| topic.error_code == ErrorCode::NONE)
+    };
+    let (shown, missing): (Vec<_>, Vec<_>) = channels.into_iter().partition(is_shown);
+    let mut kept = names(&missing).into_iter().map(|channel| MirrorError::NotAtSource { channel });
+    // Another cluster that lacks a topic may be a wrong address, and must replace nothing.
+    if (shown.is_empty() || source.cluster_id != mirror.cluster_id)
+        && let Some(error) = kept.next()
+    {
+        return Err(error.into());
+    }
+    if !accept_loss {
+        check_saved(mirrors, name, &shown, &source.cluster_id).await?;
+    }
+    let generations = shown.iter().map(|channel| channel.generation).collect();
+    let recopy = MirrorChange::Recopy { generations, cluster_id: source.cluster_id };
+    change(mirrors, caller, name, mirror.id, recopy).await?;
+    let kept = kept.take(MIRROR_PROBLEMS_MAX).map(MirrorProblem::from).collect();
+    Ok(MirrorAnswer::Recopied { channels: names(&shown), kept })
 }
 
 /// Refuses channels with records that clients may have written here, unless `copy-tail` has saved those that `source` lacks.

@@ -1,7 +1,8 @@
 //! Makes mirrored channels writable: a promotion with the source, or a failover without it.
 //!
 //! 1. The leader of the meta group checks that nothing would be left behind, and returns a hash of what it has seen.
-//! 2. The client waits, and asks again with this hash. The leader repeats all checks.
+//! 2. The client waits, and asks again with this hash. The leader repeats all checks. A group with members prevents step 3,
+//!    but not the wait: Kafka lists a closed Streams application until its session ends.
 //! 3. If the hash is the same, one entry of the catalogue decides for all channels.
 //! 4. The groups make their logs writable and report their ends (`tidelog_state::mirrors`).
 //!
@@ -51,8 +52,15 @@ pub(crate) async fn promote(
     }
     let mut obstacles = Obstacles::default();
     match Box::pin(selection.check(&mut obstacles)).await {
-        Ok(Some((hash, _))) if seen.is_none() => return Ok(MirrorAnswer::Quiet { seen: hash }),
-        Ok(Some((hash, channels))) if seen == Some(hash) => return selection.decide(caller, channels).await,
+        Ok(Some(Complete { hash, members, .. })) if !members.is_empty() => {
+            members.into_iter().for_each(|problem| obstacles.add(problem));
+            let Obstacles { problems, more } = obstacles;
+            return Ok(MirrorAnswer::OnlyMembers { seen: hash, problems, more });
+        }
+        Ok(Some(Complete { hash, .. })) if seen.is_none() => return Ok(MirrorAnswer::Quiet { seen: hash }),
+        Ok(Some(Complete { hash, channels, .. })) if seen == Some(hash) => {
+            return selection.decide(caller, channels).await;
+        }
         Ok(Some(_)) => obstacles.add(MirrorError::NotQuiet { name: name.to_owned() }.into()),
         Ok(None) => {}
         Err(error) => obstacles.add(MirrorProblem::of(error)),
@@ -115,6 +123,16 @@ impl Obstacles {
             self.problems.push(problem);
         }
     }
+}
+
+/// The result of a check at which the copies had all records and offsets.
+struct Complete {
+    /// A hash of the source's state.
+    hash: u64,
+    /// The groups that still have members at the source.
+    members: Vec<MirrorProblem>,
+    /// The decision.
+    channels: Vec<PromotedChannel>,
 }
 
 /// The channels that a request is about, and their copies.
@@ -214,11 +232,8 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// The hash of the source's state and the decision, unless there are `obstacles`.
-    async fn check(
-        &self,
-        obstacles: &mut Obstacles,
-    ) -> Result<Option<(u64, Vec<PromotedChannel>)>, SourceError> {
+    /// `None` if there are `obstacles`.
+    async fn check(&self, obstacles: &mut Obstacles) -> Result<Option<Complete>, SourceError> {
         let client = self.mirrors.client(self.name, Some(&self.mirror.cluster_id));
         let names: BTreeSet<String> = self.channels.iter().map(|(channel, _)| channel.name.clone()).collect();
         let mut ends = Vec::new();
@@ -245,8 +260,8 @@ impl<'a> Selection<'a> {
         if !obstacles.problems.is_empty() {
             return Ok(None);
         }
-        let of_groups = match Box::pin(sync::finish(self.mirrors, self.name, &names)).await {
-            Ok(hash) => hash,
+        let groups = match Box::pin(sync::finish(self.mirrors, self.name, &names)).await {
+            Ok(groups) => groups,
             Err(problems) => {
                 problems.into_iter().for_each(|problem| obstacles.add(problem));
                 return Ok(None);
@@ -256,13 +271,17 @@ impl<'a> Selection<'a> {
         check_ends(&client, &source, &ends, obstacles).await;
         let generations = self.channels.iter().map(|(channel, _)| channel.generation.get());
         let numbers = generations.chain(ends.iter().map(|(_, end)| *end)).chain([wide(fenced.len())]);
-        let hash = xxh3_64_with_seed(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<_>>(), of_groups);
+        let hash = xxh3_64_with_seed(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<_>>(), groups.hash);
         let promoted = self.channels.iter().map(|(channel, _)| {
             let kind =
                 if fenced.contains(&channel.name) { PromotionKind::Fenced } else { PromotionKind::Quiet };
             self.promoted(channel, kind, 0, Some(&source))
         });
-        Ok(obstacles.problems.is_empty().then(|| (hash, promoted.collect())))
+        Ok(obstacles.problems.is_empty().then(|| Complete {
+            hash,
+            members: groups.members,
+            channels: promoted.collect(),
+        }))
     }
 
     /// The end of a copy that is complete as far as its leader knows. Only the copier notices offsets that the source has used twice.
@@ -328,7 +347,11 @@ async fn fenced(client: &Client, names: &BTreeSet<String>) -> Result<BTreeSet<St
     Ok(all.into_keys().collect())
 }
 
-/// Asks twice. A new leader of Kafka refuses only a lookup while its high watermark lags, and only a fetch names the topic by id.
+/// Asks three times, because each answer proves something else:
+///
+/// - Only the log end includes the records that Kafka has acknowledged with `acks=1`, and that its followers lack.
+/// - A new leader of Kafka refuses only the lookup of a consumer while its high watermark lags.
+/// - Only a fetch names the topic by id.
 async fn check_ends(
     client: &Client,
     source: &Metadata,
@@ -336,26 +359,36 @@ async fn check_ends(
     obstacles: &mut Obstacles,
 ) {
     let keys: Vec<TopicPartition> = ends.iter().map(|(key, _)| key.clone()).collect();
+    let mut log_ends = client.offsets(source, &keys, Bound::LogEnd).await;
     let mut listed = client.offsets(source, &keys, Bound::End).await;
     let mut fetched = client.peek(source, ends).await;
     for (key, end) in ends {
         let place = place(&key.0, Partition(key.1.cast_unsigned()));
-        let problem = match listed.remove(key).zip(fetched.remove(key)) {
-            Some((Ok(listed), Ok(fetched))) => {
-                left_behind(place, Offset(*end), listed, &fetched).map(MirrorProblem::from)
+        let problem = match (log_ends.remove(key), listed.remove(key), fetched.remove(key)) {
+            (Some(Ok(log_end)), Some(Ok(listed)), Some(Ok(fetched))) => {
+                left_behind(place, Offset(*end), log_end, listed, &fetched).map(MirrorProblem::from)
             }
-            Some((Err(error), _) | (_, Err(error))) => Some(MirrorProblem::of(error)),
-            None => Some(MirrorError::NotReported { place }.into()),
+            (Some(Err(error)), ..) | (_, Some(Err(error)), _) | (.., Some(Err(error))) => {
+                Some(MirrorProblem::of(error))
+            }
+            (None, ..) | (_, None, _) | (.., None) => Some(MirrorError::NotReported { place }.into()),
         };
         problem.into_iter().for_each(|problem| obstacles.add(problem));
     }
 }
 
-fn left_behind(place: String, end: Offset, listed: u64, fetched: &PartitionData) -> Option<MirrorError> {
+fn left_behind(
+    place: String,
+    end: Offset,
+    log_end: u64,
+    listed: u64,
+    fetched: &PartitionData,
+) -> Option<MirrorError> {
     let (own, has_more) = (end.get().cast_signed(), fetched.records.0.iter().any(|bytes| !bytes.is_empty()));
     let ends = [fetched.high_watermark, listed.cast_signed(), own.saturating_add(has_more.into())];
     match ends.into_iter().find(|other| *other != own) {
         Some(source_end) => Some(MirrorError::OtherEnd { place, end, source_end }),
+        None if log_end > end.get() => Some(MirrorError::AboveWatermark { place, end, log_end }),
         None => {
             (0..own).contains(&fetched.last_stable_offset).then_some(MirrorError::OpenTransaction { place })
         }

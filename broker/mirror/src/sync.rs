@@ -186,13 +186,22 @@ async fn compare(
     Ok(Box::pin(positions::sync(&round, &mut memory.positions, problems)).await)
 }
 
+/// The groups that have offsets in the topics of a promotion.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LastOffsets {
+    /// A hash of these offsets.
+    pub(crate) hash: u64,
+    /// The groups that have members at the source, and so may commit again.
+    pub(crate) members: Vec<MirrorProblem>,
+}
+
 /// The last round for `topics` before their promotion. On success, this cluster has their settings, the ACLs and their
-/// stable group offsets, and no group with such offsets has members at the source. Returns a hash of these offsets.
+/// stable group offsets.
 pub(crate) async fn finish(
     mirrors: &Mirrors,
     name: &str,
     topics: &BTreeSet<String>,
-) -> Result<u64, Vec<MirrorProblem>> {
+) -> Result<LastOffsets, Vec<MirrorProblem>> {
     let changed = || {
         let cause = "the mirror or the leader of the meta group has changed; repeat the command";
         vec![MirrorProblem::of(Problem::not_stored("the last group offsets", cause))]
@@ -209,5 +218,8 @@ pub(crate) async fn finish(
     Box::pin(rules::sync(&round, &mut problems)).await;
     memory.positions = positions::Memory::default();
     let hash = Box::pin(positions::finish(&round, &mut problems)).await;
-    if problems.failures.is_empty() { Ok(hash) } else { Err(problems.failures) }
+    if problems.failures.iter().all(|problem| problem.code == Some(Problem::MEMBERS)) {
+        return Ok(LastOffsets { hash, members: problems.failures });
+    }
+    Err(problems.failures)
 }

@@ -3,8 +3,8 @@
 //! It uses no code of the copier or of the sync, so it can find their mistakes. For one log:
 //!
 //! 1. It notes the bounds of the source, and waits a moment until the copy has reached them.
-//! 2. It notes the bounds of the copy, and then those of the source again. Bounds only rise. So the copy must lie
-//!    between the two readings, however fast the source is written.
+//! 2. It notes the bounds of the copy, and then those of the source again. Ends only rise. So the copy must end
+//!    between the two readings, however fast the source is written. The log start of Kafka can fall.
 //! 3. It compares the batches up to the copy's end, or up to the promotion point: see `batches` and `keys`.
 //! 4. If all is equal, the log is no longer `unproven`. A difference halts it, until a later run finds none.
 //!
@@ -31,7 +31,7 @@ use tidelog_wire::lengths::wide;
 
 use crate::jobs::sides::{self, Bounds, Side, retried};
 use crate::jobs::{Job, JobError, Result};
-use crate::source::Client;
+use crate::source::{Bound, Client};
 use batches::Comparison;
 pub(crate) use rest::rest;
 
@@ -72,8 +72,9 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
         });
     }
     let (source, copy) = (Side::Remote(&partition), Side::Local(job.mirrors, log));
+    let log_end = source.bound(Bound::LogEnd).await?;
     let before = source.bounds().await?;
-    let mut own = caught_up(job, log, before).await?;
+    let mut own = caught_up(job, log, Bounds { end: before.end.max(log_end), ..before }).await?;
     let (MirrorMarks { unproven, halt, .. }, cutover) =
         (marks(job, log)?, sides::promotion_point(job.mirrors, log)?);
     let halt = halt.filter(|halt| cutover.is_none() && halt.code != DIFFERS);
@@ -91,6 +92,7 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
         after,
         is_compacted,
         is_promoted: cutover.is_some(),
+        has_topic_id: link.topic.0 != 0,
     };
     let mut compared = comparison.run(result).await;
     // Compaction may have run between two reads, or have been switched on. A true difference is still there.
@@ -108,7 +110,7 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
         return Box::pin(returned::check(&comparison)).await;
     }
     end_halt(&comparison, result).await?;
-    check_complete(&comparison)?;
+    check_complete(&comparison, log_end)?;
     if unproven.is_some() {
         prove(job, log, Offset(own.end)).await?;
         result.messages.push("it is no longer unproven".to_owned());
@@ -149,12 +151,18 @@ async fn source_compacts(job: Job<'_>, topic: &str) -> bool {
 }
 
 /// Fails if the source had something at the beginning that was not compared.
-fn check_complete(&Comparison { before, own, .. }: &Comparison<'_>) -> Result<()> {
+fn check_complete(&Comparison { before, own, .. }: &Comparison<'_>, log_end: u64) -> Result<()> {
     let behind = |what: String| Err(JobError::Behind { what });
     if own.end < before.end {
         return behind(format!(
             "the copy is equal up to its end at {}, but the source ends at {}",
             own.end, before.end
+        ));
+    }
+    if own.end < log_end {
+        return behind(format!(
+            "the copy is equal up to its end at {}, but the source has records up to {log_end} that too few of its replicas have",
+            own.end
         ));
     }
     if own.start < before.start {

@@ -99,7 +99,7 @@ async fn look(
         .filter(|(_, one)| matches!(one, Expected::Nothing))
         .map(|(key, _)| key.clone())
         .collect();
-    let found = client.offsets(&source, &all, Bound::End).await;
+    let found = client.offsets(&source, &all, Bound::LogEnd).await;
     let mut starts = client.offsets(&source, &without_copy, Bound::Start).await;
     let (mut suspects, mut failure) = (Vec::new(), None);
     for (key, found) in found {

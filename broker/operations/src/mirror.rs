@@ -5,5 +5,5 @@
 mod jobs;
 mod promotion;
 
-pub use jobs::{JobReport, PartitionResult, copy_tail, verify};
+pub use jobs::{JobReport, PartitionResult, copy_tail, failback, verify};
 pub use promotion::{Promoted, failover, promote};

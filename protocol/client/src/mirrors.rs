@@ -3,7 +3,7 @@
 //! Not here: promoting and verifying, which take many requests (`tidelog-operations`).
 
 use tidelog_messages::protocol::{
-    MirrorCreation, MirrorPlan, MirrorRequest, MirrorSpec, MirrorStatus, typed,
+    MirrorCreation, MirrorPlan, MirrorProblem, MirrorRequest, MirrorSpec, MirrorStatus, typed,
 };
 
 use crate::client::{Client, Target};
@@ -49,7 +49,20 @@ impl Client {
         self.ask(Target::Any, typed::create_mirror(name, spec, adopt)).await
     }
 
-    /// Sends a `Pause`, a `Recopy` or a `Delete`. Returns the channels that it concerns.
+    /// Deletes channels, so that the mirror copies them anew. Returns their names, and why it has kept other ones.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with the reason. [`ClientError::Timeout`]: the channels may have been deleted.
+    pub async fn recopy(
+        &self,
+        name: String,
+        topics: Vec<String>,
+        accept_loss: bool,
+    ) -> Result<(Vec<String>, Vec<MirrorProblem>), ClientError> {
+        self.ask(Target::Any, typed::recopy(name, topics, accept_loss)).await
+    }
+
+    /// Sends a `Pause` or a `Delete`. Returns the channels that it concerns.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason. [`ClientError::Timeout`]: the change may have been made.

@@ -188,6 +188,14 @@ impl Cluster {
             .map_err(|error| error.to_string())
     }
 
+    /// Runs `mirror failback` once. Transactions may stay open for a few seconds.
+    pub async fn failback(&self) -> Result<JobReport, String> {
+        let wait = Duration::from_secs(10);
+        Box::pin(mirror::failback(&self.tool.client(), MIRROR, wait, self.time.now_ms(), &()))
+            .await
+            .map_err(|error| error.to_string())
+    }
+
     /// Runs `mirror promote` once. Obstacles may last for a few seconds.
     pub async fn try_promote(&self) -> Result<MirrorStatus, String> {
         match Box::pin(mirror::promote(&self.tool.client(), MIRROR, &[], Duration::from_secs(5))).await {

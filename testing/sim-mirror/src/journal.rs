@@ -31,6 +31,7 @@ events! {
     Crash PowerCut Isolation Freeze LeaderChange FullDisk WrongClock Split Backup
     Outage SlowFetches LostAnswer CutBatch DamagedBatch HiddenTopics
     Trim NewTopic MorePartitions Recreation Truncation ExpiredMarker ExpiredTombstone Pause
+    StalledFollowers Reassignment EarlierStart
     EqualCopy CompactedCopy Halted Unproven Recopied Verified VerifiedUnderLoad WrongCopyFound
     PromotionRefused PromotionInterrupted Promoted FailedOver RecordsLost LateCopy RetryRecognized
     SourceWritten Adopted TailCopied KeysEnabled KeysRotated NothingReadable

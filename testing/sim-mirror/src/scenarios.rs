@@ -3,6 +3,7 @@
 mod cutover;
 mod found;
 mod jobs;
+mod kafka;
 mod storage;
 mod way_back;
 

@@ -63,6 +63,8 @@ pub struct Behaviour {
     pub forged: Option<(LogId, i64)>,
     /// The topics that Kafka compacts, with their `delete.retention.ms`. Their channels are not compacted.
     pub compacted: BTreeMap<&'static str, u64>,
+    /// Kafka lists each group with members.
+    pub has_members: bool,
     /// A change of this number ends all connections.
     pub restarts: u64,
     /// Counts the fetches.
@@ -82,6 +84,7 @@ impl Behaviour {
             damages_once: false,
             forged: None,
             compacted: BTreeMap::new(),
+            has_members: false,
             restarts: 0,
             fetches: 0,
             first_epoch: if chance.one_in(2) { 0 } else { 5_000 },

@@ -122,6 +122,8 @@ pub(crate) struct Story<'a> {
     loses_answers: Cell<bool>,
     /// [`EXTRA`] was truncated or recreated, so its copy may halt.
     is_rewritten: Cell<bool>,
+    /// Kafka has moved [`KEYS`] to another broker, so its copy may be unproven.
+    was_reassigned: Cell<bool>,
     had_wrong_clock: Cell<bool>,
     had_damage: Cell<bool>,
     producers: Activity,
@@ -160,6 +162,7 @@ impl<'a> Story<'a> {
             commits: RefCell::default(),
             loses_answers: Cell::new(false),
             is_rewritten: Cell::new(false),
+            was_reassigned: Cell::new(false),
             had_wrong_clock: Cell::new(false),
             had_damage: Cell::new(false),
             producers: Activity::default(),

@@ -83,6 +83,4 @@ def test_a_move_from_kafka_and_back(shell):
 def test_the_examples_of_the_help_work(shell):
     shell(f"{EAST} channel create orders-eu payments; tidelog profile use west")
     for command in re.findall(r"^  (?!help)([a-z][a-z-]+) ", shell("tidelog mirror --help"), re.MULTILINE):
-        if command == "copy-tail":
-            shell("for name in orders-eu payments; do tidelog channel configure $name --read-only; done")
         shell(shell(f"tidelog mirror {command} --help").split("Examples:")[1])

@@ -164,3 +164,16 @@ def test_a_wrong_file_of_a_source_names_its_cause_and_no_secret(target):
     ]:
         target.add_source("old", servers, settings)
         assert code in refusal()
+
+
+def test_the_status_fails_while_the_lag_is_unknown(source, target):
+    """Regression: it exited with 0 for 5 minutes, although it knew nothing about any partition."""
+    source.run("channel", "create", "orders")
+    target.follow("old", source)
+    target.run("mirror", "status", "old", "--wait", SECONDS_MAX)
+    until("a known lag", lambda: target.succeeds("mirror", "status", "old"))
+
+    source.kill(0)
+
+    until("an unknown lag", lambda: target.status("old")["lag"]["offsets"] is None)
+    assert target.attempt("mirror", "status", "old").returncode == 4

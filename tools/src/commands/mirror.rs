@@ -2,7 +2,7 @@
 //!
 //! Each result lists its topics, because a source hides those that the mirror's user may not see.
 //!
-//! Not here: the steps of `verify`, `promote` and `copy-tail` (`tidelog_operations::mirror`), and everything that
+//! Not here: the steps of `verify`, `promote`, `failback` and `copy-tail` (`tidelog_operations::mirror`), and everything that
 //! reaches a source. Only the nodes do that.
 
 pub(crate) mod arguments;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde_json::json;
 use tidelog_client::Client;
 use tidelog_messages::protocol::{
-    CopyState, JobOutcome, MirrorRequest, MirrorState, MirrorStatus, TailDestination,
+    CopyState, JobOutcome, MirrorLag, MirrorRequest, MirrorState, MirrorStatus, TailDestination,
 };
 use tidelog_operations::mirror::{self, Promoted};
 use tidelog_wire::ids::TimestampMs;
@@ -40,6 +40,7 @@ pub(crate) async fn run(command: Mirror, client: &Client, output: &Output) -> Re
         Mirror::Verify(Named { name }) => Box::pin(verify(name, client, output)).await,
         Mirror::Promote { selection, wait } => promote(selection, wait, client, output).await,
         Mirror::Failover(asked) => failover(asked, client, output).await,
+        Mirror::Failback { name, wait } => Box::pin(failback(name, wait, client, output)).await,
         Mirror::CopyTail { name, to, prefix } => {
             let destination = TailDestination { to, prefix: prefix.unwrap_or_default() };
             Box::pin(copy_tail(name, destination, client, output)).await
@@ -87,10 +88,18 @@ async fn status(asked: Status, client: &Client, output: &Output) -> Result<()> {
     let json = if asked.name.is_some() { json!(all.first()) } else { json!({ "mirrors": all }) };
     let texts: Vec<String> = all.iter().map(text::status).collect();
     output.show(&if all.is_empty() { "no mirrors".to_owned() } else { texts.join("\n\n") }, &json);
-    let is_late =
-        |one: &MirrorStatus| asked.wait.is_some() && begun.get().is_none_or(|time| !has_all_of(one, *time));
-    let troubled = all.into_iter().find(|one| !one.concerns.is_empty() || is_late(one));
+    let is_in_doubt = |one: &MirrorStatus| match asked.wait {
+        Some(_) => begun.get().is_none_or(|time| !has_all_of(one, *time)),
+        None => is_unknown(one.lag),
+    };
+    let troubled = all.into_iter().find(|one| !one.concerns.is_empty() || is_in_doubt(one));
     troubled.map_or(Ok(()), |one| Err(CliError::MirrorIncomplete { name: one.name }))
+}
+
+/// Whether a leader or the source does not tell what the copies lack. A new or paused mirror has no such cause.
+const fn is_unknown(lag: MirrorLag) -> bool {
+    lag.offsets.is_none()
+        && matches!(lag.state, CopyState::Following | CopyState::Retrying | CopyState::Unknown)
 }
 
 /// Whether the mirror has the topics, records and group offsets that its source had at `time`.
@@ -108,9 +117,7 @@ async fn pause(name: String, paused: bool, client: &Client, output: &Output) -> 
 }
 
 fn show_change(output: &Output, name: &str, what: &str, channels: &[String]) {
-    let list = if channels.is_empty() { String::new() } else { format!(": {}", text::list(channels)) };
-    let text = format!("mirror {name} {what}{list}");
-    output.show(&text, &json!({ "name": name, "channels": channels }));
+    output.show(&text::change(name, what, channels), &json!({ "name": name, "channels": channels }));
 }
 
 async fn recopy(
@@ -137,18 +144,19 @@ async fn recopy(
         confirm::ask(client, format!("Delete these channels of mirror {name}, and copy them again"), facts)
             .await?;
     }
-    let channels =
-        client.change_mirror(MirrorRequest::Recopy { name: name.clone(), topics, accept_loss }).await?;
+    let (channels, kept) = client.recopy(name.clone(), topics, accept_loss).await?;
     let what = if channels.is_empty() { "has nothing to copy again" } else { "copies these channels again" };
-    show_change(output, &name, what, &channels);
-    Ok(())
+    let mut lines = vec![text::change(&name, what, &channels)];
+    lines.extend(text::problems("kept", &kept));
+    output.show(&lines.join("\n"), &json!({ "name": name, "channels": channels, "kept": kept }));
+    if kept.is_empty() { Ok(()) } else { Err(CliError::MirrorJobFailed { name }) }
 }
 
 async fn delete(name: String, consent: Consent, client: &Client, output: &Output) -> Result<()> {
     let found = client.mirror_status(None, Vec::new(), false).await?.into_iter().find(|one| one.name == name);
     if consent.is_needed() {
         let state = found.as_ref().map(|one| text::lag(one.lag));
-        let ends = "copying, the watch of the source, and the way back with copy-tail".to_owned();
+        let ends = "copying, the watch of the source, and the way back with failback".to_owned();
         confirm::ask(client, format!("Delete mirror {name}"), vec![("state", state), ("ends", Some(ends))])
             .await?;
     }
@@ -181,6 +189,20 @@ async fn copy_tail(
         mirror::copy_tail(&online::admin(client), &name, &destination, fastrand::u64(..), &bar).await?;
     let text = text::job(&report, "copied", &format!("{} has the tails of these channels", destination.to));
     output.show(&text, &with(json!(report), "outcome", json!(report.outcome())));
+    result_of_job(name, report.outcome())
+}
+
+async fn failback(name: String, seconds: u64, client: &Client, output: &Output) -> Result<()> {
+    let bar = Bar(progress::steps(0, "copying partitions"));
+    let wait = Duration::from_secs(seconds);
+    let report = mirror::failback(&online::admin(client), &name, wait, fastrand::u64(..), &bar).await?;
+    let verdict = format!(
+        "these channels are read-only here, and {name} has their records and group offsets: start their clients there"
+    );
+    output.show(
+        &text::job(&report, "copied", &verdict),
+        &with(json!(report), "outcome", json!(report.outcome())),
+    );
     result_of_job(name, report.outcome())
 }
 

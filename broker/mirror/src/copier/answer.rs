@@ -137,6 +137,11 @@ impl Answer {
         Err(Fault::Diverged { end, evidence })
     }
 
+    /// The first offset of the first batch.
+    pub(super) fn first_offset(&self) -> Option<Offset> {
+        self.headers().next().map(|first| range(&first).0)
+    }
+
     /// The answer from its last batch with records below `end` on, and the last offset of that batch.
     pub(super) fn last_below(&self, end: Offset) -> Option<(Self, Offset)> {
         let (mut at, mut found) = (0, None);
@@ -156,7 +161,7 @@ impl Answer {
     pub fn entry(&self, copy: &Position) -> Result<Option<Fetched>, Fault> {
         let Position { end, chain, .. } = *copy;
         // The copy must end between two batches, and a log start may lie inside of one.
-        let start = match self.headers().next().map(|first| range(&first).0) {
+        let start = match self.first_offset() {
             Some(base) if base < end && self.start <= end => {
                 return Err(Fault::Diverged {
                     end,

@@ -77,6 +77,12 @@ pub(super) enum Ended {
         start: Offset,
         end: Offset,
     },
+    /// The source does not continue the epoch of the last batch. The nearest `epoch` that it knows ends at `end`.
+    OtherEpoch {
+        epoch: i32,
+        end: Offset,
+        fault: Fault,
+    },
     /// This answer has another leader, or another id.
     Moved(Arc<Metadata>),
     /// The source has answered this API with an error for the partition.
@@ -442,7 +448,8 @@ impl Feed {
                 let evidence = format!(
                     "its leader epoch {epoch} ends at offset {end}, and the copy ends in epoch {last_epoch}"
                 );
-                state.end(ticket, Ended::Failed(Fault::Diverged { end: from, evidence }));
+                let fault = Fault::Diverged { end: from, evidence };
+                state.end(ticket, Ended::OtherEpoch { epoch, end: offset(end), fault });
             } else if data.error_code != ErrorCode::NONE
                 || data.high_watermark < 0
                 || offset(data.high_watermark) < from.plus(is_probe.into())

@@ -4,6 +4,9 @@
 //! 2. Fetch the last batch of the copy again, and compare it.
 //! 3. Subscribe at the log end on the same connection, with the epoch of that batch, and propose each answer.
 //!
+//! A new replica of Kafka knows only the epochs of the batches that compaction has left. So it may deny the epoch in step 3
+//! although it has lost nothing. The copy then continues, but is unproven: only its keys can still show a loss.
+//!
 //! Any fault ends the attempt. The next one follows after a pause, unless the fault halts the log.
 
 use std::convert::Infallible;
@@ -20,7 +23,7 @@ use tidelog_state::mirrors::{CopyNote, Fetched, Halt, LogMode, MirrorMarks, Mode
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::codes::Coded;
-use tidelog_wire::ids::{ChannelUuid, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{ChannelUuid, LeaderEpoch, LogId, Offset, TimestampMs};
 use tidelog_wire::limits::KIB;
 
 use super::Fault;
@@ -146,7 +149,18 @@ impl Follower {
                 Ended::Outside { start, .. } if start > end.max(wanted.from) => {
                     (wanted.from, wanted.last_epoch) = (start, -1);
                 }
-                Ended::Outside { .. } | Ended::Moved(_) | Ended::Refused(..) | Ended::Failed(_) => {
+                Ended::OtherEpoch { epoch, end: epoch_end, fault } if end == wanted.from => {
+                    if !Box::pin(self.may_have_forgotten(&feed, &wanted, epoch, epoch_end)).await? {
+                        return Err(fault);
+                    }
+                    self.note_doubt().await?;
+                    wanted.last_epoch = epoch;
+                }
+                Ended::Outside { .. }
+                | Ended::OtherEpoch { .. }
+                | Ended::Moved(_)
+                | Ended::Refused(..)
+                | Ended::Failed(_) => {
                     return Err(self.fault_of(ended, end, wanted.leader_epoch));
                 }
             }
@@ -249,6 +263,43 @@ impl Follower {
             }
         }
         Ok(())
+    }
+
+    /// Whether compaction explains why the source's `epoch` reaches to `epoch_end`, although the copy has later ones.
+    /// It does only if the source has no batch left between the two ends of that epoch.
+    async fn may_have_forgotten(
+        &mut self,
+        feed: &Arc<Feed>,
+        next: &Wanted,
+        epoch: i32,
+        epoch_end: Offset,
+    ) -> Result<bool, Fault> {
+        if !self.compaction().0 || epoch >= next.last_epoch || epoch_end < next.from {
+            return Ok(false);
+        }
+        let (_, mut from) = self.local()?.0.epoch_end(LeaderEpoch(epoch));
+        loop {
+            let probe = feed.subscribe(Wanted { from, last_epoch: -1, is_probe: true, ..next.clone() });
+            from = loop {
+                match probe.next().await.map(|delivery| delivery.answer.first_offset()) {
+                    Ok(Some(first)) => return Ok(first >= epoch_end),
+                    Ok(None) => {}
+                    Err(Ended::Outside { start, .. }) if start > from => break start,
+                    Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
+                }
+            };
+        }
+    }
+
+    /// Makes the copy unproven.
+    async fn note_doubt(&self) -> Result<(), Fault> {
+        let handle = &self.mirrors().handle;
+        let group = tidelog_broker::current_group(handle, &handle.catalogue(), self.log)
+            .map_err(Fault::not_stored)?;
+        let is_stored = self.upstream.note(group, vec![(self.log, CopyNote::Unproven)]).await;
+        is_stored
+            .then_some(())
+            .ok_or_else(|| Fault::not_stored("its group has not stored that it is unproven"))
     }
 
     /// The decrypted batch. `None` if only the archive has the offset, or if the source had no record for it.
@@ -389,7 +440,7 @@ impl Follower {
                 self.refused(ApiKey::Metadata, ErrorCode::NOT_LEADER_OR_FOLLOWER)
             }
             Ended::Refused(api, code) => self.refused(api, code),
-            Ended::Failed(fault) => fault,
+            Ended::OtherEpoch { fault, .. } | Ended::Failed(fault) => fault,
         }
     }
 

@@ -257,7 +257,7 @@ impl<'a> Side<'a> {
         let at = match bound {
             Bound::Start => OffsetSpec::Earliest,
             Bound::Stable => OffsetSpec::Stable,
-            Bound::End => OffsetSpec::Latest,
+            Bound::End | Bound::LogEnd => OffsetSpec::Latest,
         };
         match self {
             Self::Local(mirrors, log) => {

@@ -19,6 +19,9 @@ use super::{Client, Metadata, SourceError};
 const RESOURCES_PER_REQUEST: usize = 500;
 /// In a filter of ACLs.
 const ANY: i8 = 1;
+/// The replica id of a consumer, and that of a tool. Kafka tells only a tool the end of its log.
+const CONSUMER: i32 = -1;
+const DEBUGGING_TOOL: i32 = -2;
 
 /// The name of a topic and the number of a partition.
 pub type TopicPartition = (String, i32);
@@ -37,6 +40,8 @@ pub enum Bound {
     Stable,
     /// The high watermark.
     End,
+    /// The end of the leader's log. Kafka acknowledges `acks=1` up to there, but consumers read only up to [`Self::End`].
+    LogEnd,
 }
 
 impl Client {
@@ -250,12 +255,12 @@ fn offsets_request(metadata: &Metadata, partitions: &[&TopicPartition], bound: B
         });
     }
     ListOffsetsRequest {
+        replica_id: if bound == Bound::LogEnd { DEBUGGING_TOOL } else { CONSUMER },
         isolation_level: i8::from(bound == Bound::Stable),
         topics: topics
             .into_iter()
             .map(|(name, partitions)| ListOffsetsTopic { name: name.to_owned(), partitions })
             .collect(),
         timeout_ms: 10_000,
-        ..Default::default()
     }
 }

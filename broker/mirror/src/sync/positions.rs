@@ -1,7 +1,8 @@
 //! Copies the offsets of groups, but only behind the records.
 //!
 //! 1. Read the offsets of the source. If this cluster has them all, the round has cost nothing for each partition.
-//! 2. Read the ends of all mirrored partitions. They include what a consumer has written before its commit.
+//! 2. Read the ends of all mirrored partitions. They include what a consumer has written before its commit, also
+//!    with `acks=1` above the high watermark.
 //! 3. Wait until each copy has reached its end, unless it is halted or has never been complete. That may take many rounds,
 //!    and no newer offsets replace the waiting ones. So a copy that is always behind only delays them.
 //! 4. Wait for the transactions below these ends. A source may show the offsets of a transaction before its markers, and a
@@ -274,7 +275,7 @@ async fn ends(
             }
         }
     }
-    for (key, end) in round.client.offsets(&metadata, &asked, Bound::End).await {
+    for (key, end) in round.client.offsets(&metadata, &asked, Bound::LogEnd).await {
         ends.extend(log_of(&catalogue, &key).map(|log| (log, (key, end.map_err(|error| error.to_string())))));
     }
     Ok(ends)

@@ -48,7 +48,11 @@ pub(crate) enum Problem {
     NotStored { what: String, cause: String },
     #[error("E2547 group offsets wait for partition {partition} of {}: {cause}", quoted(topic))]
     Waiting { topic: String, partition: i32, cause: String },
-    #[error("E2548 group {} has members at the source: stop them, or cut their network path", quoted(group))]
+    #[error(
+        "E2548 group {} has members at the source: stop them, or cut their network path; a closed Streams application \
+         counts until its session ends, after 45 s by default",
+        quoted(group)
+    )]
     Members { group: String },
     #[error(
         "E2549 group {} has offsets for {} in an open transaction at the source: wait until that has ended",
@@ -92,6 +96,8 @@ impl Problem {
     /// The codes for topics, settings and ACLs that this cluster lacks.
     pub(crate) const LEFT_OUT: [Code; 5] =
         [Code::new(2540), Code::new(2541), Code::new(2544), Code::new(2545), Code::new(2557)];
+    /// The code of [`Problem::Members`].
+    pub(crate) const MEMBERS: Code = Code::new(2548);
     /// The code of [`Problem::Fence`].
     pub(crate) const FENCE: Code = Code::new(2556);
 

@@ -58,7 +58,7 @@ pub(super) async fn translate(
             let before_tail = common_end.filter(|_| read == 0).map(|end| position.min(end).min(first_there));
             offset = before_tail.unwrap_or(first_there.saturating_add(read)).cast_signed();
         }
-        let tail_there = if records > 0 { first_there } else { common_end.unwrap_or(0) };
+        let tail_there = if records > 0 { Some(first_there) } else { common_end };
         match retried!(writer.destination.remote, set(writer.destination, commit, offset, tail_there)) {
             Ok(()) => result.groups += 1,
             Err(SourceError::Unsupported { .. }) if commit.is_share => result
@@ -82,7 +82,8 @@ async fn all_commits(job: Job<'_>) -> Result<Commits> {
     groups.extend(own_consumer_groups(job).await?.into_iter().map(|name| (name, false)));
     for (group, is_share) in groups {
         for (log, ((offset, metadata), _)) in own_positions(job, &group, is_share).await? {
-            if catalogue.link(log.generation).is_some() {
+            let channel = catalogue.channel_of(log.generation);
+            if channel.is_some_and(|channel| super::kind(&catalogue, &job.run.name, channel, "").is_some()) {
                 let commit = GroupCommit { offset, group: group.clone(), is_share, metadata };
                 commits.entry(log).or_default().push(commit);
             }
@@ -93,18 +94,21 @@ async fn all_commits(job: Job<'_>) -> Result<Commits> {
 }
 
 /// Leaves a group alone that has moved over already, and has read on behind the offset `tail_there`.
+///
+/// That offset is `None` if the destination has no record of the log. Then `offset` is only its current end, so each offset
+/// that the group has there stays.
 async fn set(
     destination: &RemotePartition<'_>,
     commit: &GroupCommit,
     offset: i64,
-    tail_there: u64,
+    tail_there: Option<u64>,
 ) -> Result<(), SourceError> {
     let (client, key, group_id) = (&destination.remote.client, &destination.key, commit.group.clone());
     let (coordinator, subject) = (client.coordinator(&group_id).await?, format!("group `{group_id}`"));
     let there = positions(client, &coordinator, &group_id, commit.is_share).await?;
     let there = there.into_iter().find(|(of, _)| of == key);
     if let Some((_, (at, _))) = there {
-        let is_further = at > offset.max(tail_there.cast_signed());
+        let is_further = tail_there.is_none_or(|first| at > offset.max(first.cast_signed()));
         if at == offset || is_further && at <= destination.bound(Bound::End).await?.cast_signed() {
             return Ok(());
         }

@@ -94,6 +94,7 @@ fn of_log(mirrors: &Mirrors, log: LogId) -> Option<TailInfo> {
         marks.mode != LogMode::Mirrored || marks.halt.is_some_and(|halt| OWN_RECORDS.contains(&halt.code));
     let has_own_records = is_own && end != Some(readers.log_start(log)?);
     // The names of receipts come last.
-    let cursors = readers.cursors(log)?.into_iter().rev().filter(|(name, _)| name.starts_with("copy-tail."));
+    let cursors =
+        readers.cursors_as_set(log)?.into_iter().rev().filter(|(name, _)| name.starts_with("copy-tail."));
     Some(TailInfo { log, end, has_own_records, cursors: cursors.take(CURSORS_MAX).collect() })
 }

@@ -326,8 +326,9 @@ impl<'a> Writer<'a> {
         limit.and_then(|one| one.value.as_ref()?.parse().ok()).unwrap_or(BATCH_BYTES).min(BATCH_BYTES)
     }
 
+    /// A cursor that rose to the log start would count removed records as sent.
     async fn stored(&self) -> Result<Vec<Progress>> {
-        let cursors = self.job.mirrors.broker.channels().cursors(self.log, None).await?;
+        let cursors = self.job.mirrors.broker.channels().cursors_as_set(self.log).await?;
         Ok(cursors
             .iter()
             .filter_map(|cursor| {

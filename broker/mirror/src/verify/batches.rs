@@ -34,6 +34,8 @@ pub(super) struct Comparison<'a> {
     pub(super) after: Bounds,
     pub(super) is_compacted: bool,
     pub(super) is_promoted: bool,
+    /// Whether the source has shown the id of the copied topic.
+    pub(super) has_topic_id: bool,
 }
 
 /// What a reader of committed records learns about a batch.
@@ -109,9 +111,6 @@ fn differs<T>(offset: u64, what: impl Into<String>) -> Result<T> {
 impl Comparison<'_> {
     pub(super) async fn run(&self, result: &mut LogResult) -> Result<()> {
         let Self { own, after, .. } = *self;
-        if own.start > after.start && !self.is_promoted {
-            return differs(after.start, format!("the source starts there, and the copy at {}", own.start));
-        }
         let mut next = Some(Suspects::new(self.job.mirrors.broker.limits().memory));
         while let Some(mut suspects) = next {
             self.walk(&mut suspects, result).boxed().await?;
@@ -120,6 +119,22 @@ impl Comparison<'_> {
         if own.end > after.end {
             return differs(after.end, format!("the source ends there, and the copy at {}", own.end));
         }
+        if own.start > after.start && !self.is_promoted {
+            self.check_lower_start(result)?;
+        }
+        Ok(())
+    }
+
+    /// A copy takes its log start only from the source, but that of Kafka can fall again: after a crash, or at another
+    /// replica. Without the id of the topic, a lower start may also be that of a topic that was created again.
+    fn check_lower_start(&self, result: &mut LogResult) -> Result<()> {
+        let (theirs, own) = (self.after.start, self.own.start);
+        if !self.has_topic_id {
+            return differs(theirs, format!("the source starts there, and the copy at {own}"));
+        }
+        result.messages.push(format!(
+            "the source shows the offsets {theirs}..{own} again, which it had deleted; the copy does not have them"
+        ));
         Ok(())
     }
 
@@ -200,8 +215,9 @@ impl Comparison<'_> {
             (_, Outcome::Open) => read.last >= self.before.stable || self.own.end < self.before.end,
             // A failover has aborted what was open. And the copy cannot know a transaction below the source's start.
             (Outcome::Open, _) => {
+                let start = self.after.start.max(self.own.start);
                 self.is_promoted
-                    || self.after.stable <= self.after.start && read.base > self.after.start
+                    || self.after.stable <= start && read.base > start
                     || !read.batch.is_transactional()
             }
             (Outcome::Committed | Outcome::Aborted, Outcome::Committed | Outcome::Aborted) => there == here,

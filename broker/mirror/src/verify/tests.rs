@@ -135,7 +135,7 @@ async fn the_copy_of_each_recorded_partition_is_equal_and_each_change_is_found()
         ("m-plain", |log| drop(log.batches.remove(&7)), "Different at 4", "only the copy"),
         ("m-compacted", |log| put(log, 1, "a"), "Different at 1", "only the source"),
         ("m-plain", |log| log.end = 76, "Different at 76", "the source ends there"),
-        ("m-trimmed", |log| log.start = 35, "Different at 35", "the source starts there"),
+        ("m-trimmed", |log| log.start = 35, "Ok", "shows the offsets 35..36 again"),
         ("m-plain", |log| log.start = 5, "Behind", "deleted everything below 5"),
         ("m-plain", |log| log.append(&["later"]), "Behind at 80", "the source ends at 81"),
         (

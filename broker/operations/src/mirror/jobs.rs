@@ -1,4 +1,4 @@
-//! `verify` and `copy-tail`: lets the leader of each log do its job, and collects the results.
+//! `verify`, `copy-tail` and `failback`: lets the leader of each log do its job, and collects the results.
 //!
 //! A job stays on the node that has started it. If that node fails, the job begins again on the next leader. A job that
 //! finds no node is a failed partition of the report, so the others go on.
@@ -13,20 +13,27 @@ use tidelog_messages::protocol::{
     JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, RequestError, Retry,
     TailDestination, as_cause, typed,
 };
+use tidelog_state::channels::settings::Setting;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::wide;
 
 use crate::Progress;
 use crate::client::AdminClient;
 use crate::concurrently::each;
+use crate::copy::configure;
 use crate::error::{OperationError, Result};
 
 /// Jobs at the same time. A node runs no more.
 const WIDTH: usize = 4;
 /// How often a job begins before it counts as failed.
 const ATTEMPTS: u64 = 5;
+/// Pause before a failback looks at an unfinished tail again.
+const PASS_PAUSE: Duration = Duration::from_secs(1);
 
-/// The result of [`verify`] or [`copy_tail`].
+/// The names of channels, each with its logs.
+type Channels = BTreeSet<(String, Vec<LogId>)>;
+
+/// The result of [`verify`], [`copy_tail`] or [`failback`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct JobReport {
     /// The channels that the command has covered, by name.
@@ -73,7 +80,8 @@ pub async fn verify(
     };
     // A new list, because the checks may have waited for further channels.
     let command = Command { run: !run, ..command };
-    Ok(JobReport { checks, ..command.for_each_log(MirrorWork::Channels, &MirrorWork::VerifyLog).await? })
+    let channels = command.list(MirrorWork::Channels).await?;
+    Ok(JobReport { checks, ..command.for_each_log(&channels, &MirrorWork::VerifyLog).await? })
 }
 
 /// Produces the records that only this cluster has to another one. A repetition continues, and writes no record twice.
@@ -88,8 +96,65 @@ pub async fn copy_tail(
     run: u64,
     progress: &dyn Progress,
 ) -> Result<JobReport> {
-    let work = |log| MirrorWork::CopyTail(log, to.clone());
-    Command { client, name, run, progress }.for_each_log(MirrorWork::PrepareTail(to.clone()), &work).await
+    let command = Command { client, name, run, progress };
+    let channels = command.list(MirrorWork::PrepareTail(to.clone())).await?;
+    command.for_each_log(&channels, &|log| MirrorWork::CopyTail(log, to.clone())).await
+}
+
+/// Returns the promoted channels to the mirror's source: makes them read-only, and copies their tails and group offsets.
+/// Waits up to `wait` for open transactions. A repetition continues. `run` is a random number. `progress` counts partitions.
+///
+/// It succeeds only after two complete passes over the same logs. The first one shows that all transactions have ended, so
+/// the second one has their offsets. It also finds a channel that a client has created meanwhile.
+///
+/// # Errors
+/// As [`copy_tail`]. No channel becomes read-only before the source has answered, and provided its topic.
+pub async fn failback(
+    client: &AdminClient,
+    name: &str,
+    wait: Duration,
+    run: u64,
+    progress: &dyn Progress,
+) -> Result<JobReport> {
+    let deadline = client.now().saturating_add(wait);
+    let to = TailDestination { to: name.to_owned(), prefix: String::new() };
+    let read_only = [(Setting::ReadOnly.name().to_owned(), true.to_string())];
+    let mut command = Command { client, name, run, progress };
+    let mut fenced = Channels::new();
+    let mut complete = None;
+    loop {
+        let channels = command.list(MirrorWork::PrepareTail(to.clone())).await?;
+        for (channel, _) in channels.difference(&fenced) {
+            configure(client, channel, &read_only, &[]).await?;
+        }
+        fenced.clone_from(&channels);
+        let mut report =
+            command.for_each_log(&channels, &|log| MirrorWork::CopyTail(log, to.clone())).await?;
+        let is_late = client.now() >= deadline;
+        match report.outcome() {
+            JobOutcome::Ok if complete.as_ref() == Some(&channels) => return Ok(report),
+            JobOutcome::Ok if complete.is_some() && is_late => {
+                report.checks.push(channels_change(&channels));
+                return Ok(report);
+            }
+            JobOutcome::Ok => complete = Some(channels),
+            JobOutcome::Behind if !is_late => {
+                complete = None;
+                client.sleep(PASS_PAUSE).await;
+            }
+            JobOutcome::Behind | JobOutcome::Failed | JobOutcome::Different => return Ok(report),
+        }
+        command.run = command.run.wrapping_add(1);
+    }
+}
+
+fn channels_change(channels: &Channels) -> MirrorCheck {
+    MirrorCheck {
+        subject: "channels".to_owned(),
+        outcome: JobOutcome::Behind,
+        compared: wide(channels.len()),
+        messages: vec!["clients still change channels: stop them, and repeat the command".to_owned()],
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -101,16 +166,20 @@ struct Command<'a> {
 }
 
 impl Command<'_> {
-    async fn for_each_log(
-        self,
-        list: MirrorWork,
-        work: &(dyn Fn(LogId) -> MirrorWork + Sync),
-    ) -> Result<JobReport> {
-        let JobProgress::Channels(channels) = self.finish(list, None).await? else {
+    async fn list(self, work: MirrorWork) -> Result<Channels> {
+        let JobProgress::Channels(channels) = self.finish(work, None).await? else {
             return Err(OperationError::NoResult);
         };
+        Ok(Channels::from_iter(channels))
+    }
+
+    async fn for_each_log(
+        self,
+        channels: &Channels,
+        work: &(dyn Fn(LogId) -> MirrorWork + Sync),
+    ) -> Result<JobReport> {
         let (mut topics, mut logs) = (Vec::new(), Vec::new());
-        for (channel, of_channel) in BTreeSet::from_iter(channels) {
+        for (channel, of_channel) in channels.iter().cloned() {
             logs.extend(of_channel.into_iter().map(|log| (channel.clone(), log)));
             topics.push(channel);
         }

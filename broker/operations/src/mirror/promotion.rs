@@ -34,8 +34,24 @@ pub enum Promoted {
     },
 }
 
+/// A time in which the source has not changed.
+#[derive(Clone, Copy)]
+struct Quiet {
+    hash: u64,
+    /// When it has lasted long enough.
+    over_at: Duration,
+}
+
+impl Quiet {
+    /// Continues the `earlier` time if the source has the same hash, and otherwise begins `now`.
+    fn after(earlier: Option<Self>, hash: u64, now: Duration) -> Self {
+        let new = Self { hash, over_at: now.saturating_add(QUIET) };
+        earlier.filter(|earlier| earlier.hash == hash).unwrap_or(new)
+    }
+}
+
 /// Makes the channels that match `topics` writable, or all of the mirror, if nothing is left behind at two checks that are
-/// 10 s apart. Begins again after an obstacle, until `wait` has passed.
+/// 10 s apart. Begins again after an obstacle, until `wait` has passed. Groups with members may leave during the 10 s.
 ///
 /// # Errors
 /// The promotion is decided after [`OperationError::PromotionUnfinished`], and may be if a request may have committed.
@@ -45,18 +61,21 @@ pub async fn promote(
     topics: &[String],
     wait: Duration,
 ) -> Result<Promoted> {
-    let (deadline, mut seen) = (client.now().saturating_add(wait), None);
+    let deadline = client.now().saturating_add(wait);
+    let mut quiet: Option<Quiet> = None;
     loop {
+        let seen = quiet.filter(|quiet| client.now() >= quiet.over_at).map(|quiet| quiet.hash);
         match client.call(typed::promote(name, topics, seen)).await? {
             PromotionStep::Quiet(hash) => {
-                seen = Some(hash);
-                client.sleep(QUIET).await;
+                let current = Quiet::after(quiet, hash, client.now());
+                quiet = Some(current);
+                client.sleep(current.over_at.saturating_sub(client.now())).await;
             }
-            PromotionStep::Obstacles { problems, more } => {
+            PromotionStep::Obstacles { problems, more, seen } => {
                 if client.now() >= deadline {
                     return Ok(Promoted::Refused { problems, more });
                 }
-                seen = None;
+                quiet = seen.map(|hash| Quiet::after(quiet, hash, client.now()));
                 client.sleep(CHECK_PAUSE).await;
             }
             PromotionStep::Promoted(status) => {

@@ -102,9 +102,15 @@ impl LogReaders {
     /// current positions, ask the leader after a read barrier.
     #[must_use]
     pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        let cursors = self.open(log)?.marks.read(|marks| marks.cursors.clone());
+        let cursors = self.cursors_as_set(log)?;
         let start = self.log_start(log)?;
         Some(cursors.into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
+    }
+
+    /// As [`Self::cursors`], but a cursor may be below the log start. That shows which records its owner has missed.
+    #[must_use]
+    pub fn cursors_as_set(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
+        Some(self.open(log)?.marks.read(|marks| marks.cursors.clone()))
     }
 
     /// The producers of a log, as this node has applied them. `None` if the log is not open here.

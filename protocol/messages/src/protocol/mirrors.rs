@@ -147,7 +147,7 @@ pub enum MirrorAnswer {
     Compared(Vec<(LogId, Option<String>)>),
     /// To `Create`.
     Created(Box<MirrorCreation>),
-    /// To `Pause`, `Retry`, `Recopy`, `Delete` and `Restore`: the channels that the request concerned.
+    /// To `Pause`, `Retry`, `Delete` and `Restore`: the channels that the request concerned.
     Changed { channels: Vec<String> },
     /// To `Promote`: what would be left behind, and how many more problems there are. No channel became writable.
     Obstacles { problems: Vec<MirrorProblem>, more: u64 },
@@ -162,6 +162,10 @@ pub enum MirrorAnswer {
     Commits(Vec<(Commit, bool)>),
     /// To `Tails`.
     Tails(Vec<TailInfo>),
+    /// To `Promote`: as `Quiet`, but these groups still have members at the source. No channel became writable.
+    OnlyMembers { seen: u64, problems: Vec<MirrorProblem>, more: u64 },
+    /// To `Recopy`: the deleted channels, and why it has kept other ones.
+    Recopied { channels: Vec<String>, kept: Vec<MirrorProblem> },
 }
 
 /// What a mirror copies. In a pattern, `*` stands for any text.

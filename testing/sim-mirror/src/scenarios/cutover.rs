@@ -60,7 +60,7 @@ pub(super) fn says(found: &impl std::fmt::Debug, text: &str) {
 
 /// Checks that `found` lists a problem with the code of this number.
 #[track_caller]
-fn has_problem(found: &impl std::fmt::Debug, number: u16) {
+pub(super) fn has_problem(found: &impl std::fmt::Debug, number: u16) {
     says(found, &format!("{:?}", Code::new(number)));
 }
 

@@ -12,7 +12,7 @@ use crate::commands::Connections;
 use crate::source::Product;
 use crate::world::World;
 
-fn batch(keys: &[&str], producer: Option<ProducerStamp>) -> Bytes {
+pub(super) fn batch(keys: &[&str], producer: Option<ProducerStamp>) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for key in keys {
         assert_eq!(builder.push(TimestampMs(1), Some(key.as_bytes()), Some(b"paid"), &[]), Ok(Pushed::Taken));

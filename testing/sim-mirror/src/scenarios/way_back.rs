@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use tidelog_engine::storage::sim_disk::Crash;
-use tidelog_messages::protocol::{JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request};
+use tidelog_messages::protocol::{
+    CopyState, JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request,
+};
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, Halt, LogsCommand};
 use tidelog_wire::ids::Offset;
 
 use super::ORDERS;
 use super::cutover::{concern, mirror_orders, says};
-use super::jobs::{assert_ends, copy_tail};
+use super::jobs::{assert_ends, copy_tail, new_run, write};
+use crate::Place;
 use crate::cluster::{Cluster, Server, Shape};
 use crate::commands::MIRROR;
 use crate::source::Product;
@@ -28,6 +32,17 @@ async fn add_partition(cluster: &Cluster) {
 
 async fn fence(cluster: &Cluster, topic: &str) {
     cluster.configure(topic, &[("read.only", "true")]).await;
+}
+
+async fn commit(cluster: &Cluster, place: Place, offset: u64) {
+    let attempt = async || cluster.commit("billing", place, offset, String::new()).await.ok_or(());
+    cluster.time.until("a commit", attempt).await;
+}
+
+/// The offsets of that group, in the order of its topics and partitions.
+async fn offsets(cluster: &Cluster) -> Vec<i64> {
+    let commits = cluster.time.until("commits", async || cluster.commits("billing").await.ok_or(())).await;
+    commits.into_values().map(|(offset, _)| offset).collect()
 }
 
 /// Regression: `recopy` deleted acknowledged records that nobody had saved.
@@ -186,5 +201,96 @@ fn a_repeated_copy_notices_that_its_destination_has_lost_the_tail_and_grown_agai
         old.start(0);
         old.append(ORDERS, 2).await;
         assert_ends(copy_tail(new, "").await, JobOutcome::Failed, &["another record at offset 4"]);
+    });
+}
+
+/// Regression: the cursor of the first run rose to the log start, so the second run took the removed records for sent.
+#[test]
+fn a_repeated_copy_fails_if_records_were_removed_between_the_runs() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.promote().await;
+        new.append(ORDERS, 2).await;
+        assert_ends(copy_tail(new, "").await, JobOutcome::Behind, &["records: 2"]);
+        new.append(ORDERS, 2).await;
+        new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(6) }).await;
+        fence(new, "orders").await;
+        for _ in 0..2 {
+            assert_ends(
+                copy_tail(new, "").await,
+                JobOutcome::Failed,
+                &["E2528", "below offset 6", "records: 3"],
+            );
+        }
+    });
+}
+
+/// Regression: only channels with a link got the offsets of their groups.
+#[test]
+fn groups_return_in_a_newer_channel_too_and_a_repetition_does_not_move_them() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        let (used, empty) = (("organs", 0), ("organs", 1));
+        mirror_orders(old, new).await;
+        new.promote().await;
+        new.create("organs", 2, &[]).await;
+        new.append(used, 5).await;
+        commit(new, used, 3).await;
+        commit(new, empty, 0).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+        assert_eq!(offsets(old).await, [3, 0]);
+
+        old.append(empty, 4).await;
+        commit(old, empty, 1).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+        assert_eq!(offsets(old).await, [3, 1]);
+    });
+}
+
+#[test]
+fn a_failback_stops_the_writes_waits_for_transactions_and_finds_later_channels() {
+    World::small(Product::Kafka).play(async |World { old, new, time, .. }| {
+        mirror_orders(old, new).await;
+        says(&new.failback().await, "E2575");
+        new.promote().await;
+        old.behaviour().is_cut = true;
+        says(&new.failback().await, "E2563");
+        old.behaviour().is_cut = false;
+        write(new, ORDERS, "still writable", None).await;
+        write(new, ORDERS, "aborted", Some(new_run(new).await)).await;
+        assert_ends(new.failback().await, JobOutcome::Behind, &["a transaction is open"]);
+
+        let clients = async {
+            time.pass(2_000).await;
+            new.create("organs", 1, &[]).await;
+            commit(new, ORDERS, 4).await;
+            new_run(new).await;
+        };
+        assert_ends(join(new.failback(), clients).await.0, JobOutcome::Ok, &["organs"]);
+        assert_eq!((old.read(ORDERS).await.end, offsets(old).await), (4, vec![4]));
+        assert_ends(copy_tail(new, "").await, JobOutcome::Ok, &[]);
+    });
+}
+
+/// Regression: one deleted topic made `recopy` refuse all others.
+#[test]
+fn a_recopy_keeps_the_channel_of_a_deleted_topic_and_replaces_the_others() {
+    World::small(Product::Tidelog).play(async |World { old, new, .. }| {
+        let recreated = ("organs", 0);
+        old.create("organs", 1, &[]).await;
+        mirror_orders(old, new).await;
+        new.catch_up(recreated).await;
+        for name in ["orders", "organs"] {
+            old.done(Request::DeleteChannel { name: name.to_owned(), generation: None }).await;
+            new.reach((name, 0), CopyState::Halted).await;
+        }
+        old.create("organs", 1, &[]).await;
+        old.append(recreated, 1).await;
+
+        let answer = recopy(new, &[], false).await.unwrap();
+
+        says(&answer, r#"channels: ["organs"]"#);
+        says(&answer, "does not show the topic `orders`");
+        new.catch_up(recreated).await;
+        assert_eq!(new.read(ORDERS).await.end, 3);
     });
 }

@@ -37,8 +37,10 @@ const NO_EPOCH: i32 = -1;
 const LATEST: i64 = -1;
 /// The type of a resource with settings.
 const TOPIC: i8 = 2;
-/// The wait of a fetch while a log has a doomed tail.
-const DOOMED_WAIT_MS: u64 = 200;
+/// The replica id of a consumer. Any other one gets the end of the log in place of the high watermark.
+const CONSUMER: i32 = -1;
+/// The wait of a fetch while a log has another end than the real one.
+const OWN_END_WAIT_MS: u64 = 200;
 
 /// The partitions of a fetch by the name and the id of their topic, also those that only its session names. A log of Kafka
 /// may have news for them while the handlers have none.
@@ -97,6 +99,11 @@ impl Listener {
         }
         if let Response::DescribeConfigs(settings) = &mut response {
             self.replace_settings(settings);
+        }
+        if let Response::ListGroups(listed) = &mut response
+            && self.cluster.behaviour().has_members
+        {
+            listed.groups.iter_mut().for_each(|group| group.group_state = "Stable".to_owned());
         }
         if let Response::ApiVersions(offered) = &mut response
             && self.cluster.shape.product == Product::OldKafka
@@ -182,20 +189,20 @@ impl Listener {
 
     /// Keeps the handlers from waiting if only a log of Kafka knows how long to wait.
     async fn limit_wait(&self, fetching: &Fetching, request: &mut FetchRequest) {
-        let mut is_doomed = false;
+        let mut has_own_end = false;
         for ((topic, topic_id), partitions) in &fetching.0 {
             for FetchedPartition { asked, .. } in partitions.values() {
                 let Some(log) = self.log_of(topic, *topic_id, asked.partition) else { continue };
                 if self.check_epoch(log, asked.current_leader_epoch).is_err() {
                     request.max_wait_ms = 0;
                 } else {
-                    is_doomed |= self.cluster.behaviour().log(log).doomed.is_some();
+                    has_own_end |= self.cluster.behaviour().log(log).has_own_end();
                 }
             }
         }
-        if is_doomed {
+        if has_own_end {
             // The real log has other offsets.
-            self.cluster.time.pass(DOOMED_WAIT_MS).await;
+            self.cluster.time.pass(OWN_END_WAIT_MS).await;
             request.max_wait_ms = 0;
         }
     }
@@ -226,7 +233,7 @@ impl Listener {
                 if answer.error_code != ErrorCode::NONE {
                     continue;
                 }
-                let found = self.bound(&topic.name, asked, request.isolation_level != 0).await;
+                let found = self.bound(&topic.name, asked, &request).await;
                 *answer = ListOffsetsPartitionResponse {
                     partition_index: asked.partition_index,
                     error_code: found.err().unwrap_or(ErrorCode::NONE),
@@ -242,7 +249,7 @@ impl Listener {
         &self,
         topic: &str,
         asked: &ListOffsetsPartition,
-        only_committed: bool,
+        request: &ListOffsetsRequest,
     ) -> Result<i64, ErrorCode> {
         let log = self.log_of(topic, ChannelUuid(0), asked.partition_index);
         let log = log.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
@@ -251,9 +258,10 @@ impl Listener {
         let mut behaviour = self.cluster.behaviour();
         let shown = behaviour.log(log);
         Ok(match asked.timestamp {
-            LATEST if only_committed => shown.stable(),
-            LATEST => shown.end,
-            _ => shown.start,
+            LATEST if request.replica_id != CONSUMER => shown.end,
+            LATEST if request.isolation_level != 0 => shown.stable(),
+            LATEST => shown.high_watermark(),
+            _ => shown.log_start(),
         })
     }
 

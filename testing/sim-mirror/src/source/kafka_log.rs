@@ -5,6 +5,9 @@
 //! | a marker has no offsets, and readers get a list of aborts | the same |
 //! | the cleaner leaves empty batches, and later removes markers and tombstones | [`KafkaLog::clean`] |
 //! | an unclean election loses the tail, and uses its offsets again | [`KafkaLog::add_doomed_tail`], then [`KafkaLog::elect`] |
+//! | `acks=1` needs no follower, but the high watermark does | [`KafkaLog::stall_followers`] |
+//! | a new replica learns only the epochs of the batches that are left | [`KafkaLog::reassign`] |
+//! | after a crash, or at another replica, the log start is an earlier one | [`KafkaLog::forget_start`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,7 +27,7 @@ use crate::ledger::foreign_batch;
 /// A partition of Kafka.
 #[derive(Debug, Default)]
 pub struct KafkaLog {
-    pub(super) start: i64,
+    start: i64,
     pub(super) end: i64,
     batches: Vec<AnyBatch>,
     /// The first offset of each leader epoch.
@@ -37,6 +40,14 @@ pub struct KafkaLog {
     kept_since: BTreeMap<i64, u64>,
     /// The next election loses the records from this offset on.
     pub(super) doomed: Option<i64>,
+    /// The end of the followers, while they copy nothing.
+    stalled_at: Option<i64>,
+    /// The batches below the log start.
+    deleted: Vec<AnyBatch>,
+    /// The log has got all batches of the real one from this offset on.
+    intact_from: i64,
+    /// The start that clients see, while the log has forgotten a deletion.
+    earlier_start: Option<i64>,
 }
 
 fn end_of(batch: &AnyBatch) -> i64 {
@@ -58,8 +69,46 @@ impl KafkaLog {
         self.epochs.keys().next_back().copied().unwrap_or(0)
     }
 
-    pub(super) fn stable(&self) -> i64 {
+    /// The end of the decided records, also of those that no client sees yet.
+    fn decided(&self) -> i64 {
         self.open.values().copied().min().unwrap_or(self.end).max(self.start)
+    }
+
+    pub(super) fn log_start(&self) -> i64 {
+        self.earlier_start.map_or(self.start, |earlier| earlier.max(self.intact_from).min(self.start))
+    }
+
+    pub(super) fn high_watermark(&self) -> i64 {
+        self.stalled_at.map_or(self.end, |end| end.max(self.start).min(self.end))
+    }
+
+    pub(super) fn stable(&self) -> i64 {
+        self.decided().min(self.high_watermark())
+    }
+
+    /// Whether clients see another end than that of the real log.
+    pub(super) const fn has_own_end(&self) -> bool {
+        self.doomed.is_some() || self.stalled_at.is_some()
+    }
+
+    /// Holds the high watermark, while the leader acknowledges further records.
+    pub fn stall_followers(&mut self) {
+        self.stalled_at.get_or_insert(self.end);
+    }
+
+    /// Lets the high watermark follow the log end again.
+    pub const fn resume_followers(&mut self) {
+        self.stalled_at = None;
+    }
+
+    /// Shows the deleted records from `start` on again. The log must not be compacted.
+    pub const fn forget_start(&mut self, start: i64) {
+        self.earlier_start = Some(start);
+    }
+
+    /// Deletes the records that [`Self::forget_start`] has brought back.
+    pub const fn delete_again(&mut self) {
+        self.earlier_start = None;
     }
 
     /// Takes the log start and the new batches of the real log.
@@ -67,8 +116,10 @@ impl KafkaLog {
         if self.doomed.is_some() {
             return;
         }
-        if batches.first().map_or(start.cast_signed(), |first| first.header().base_offset) > self.end {
+        let next = batches.first().map_or(start.cast_signed(), |first| first.header().base_offset);
+        if next > self.end {
             self.open.clear();
+            self.intact_from = next;
         }
         for batch in batches {
             if end_of(&batch) > self.end {
@@ -77,7 +128,8 @@ impl KafkaLog {
         }
         self.start = self.start.max(start.cast_signed());
         self.end = self.end.max(self.start);
-        self.batches.drain(..self.batches.partition_point(|batch| end_of(batch) <= self.start));
+        let count = self.batches.partition_point(|batch| end_of(batch) <= self.start);
+        self.deleted.extend(self.batches.drain(..count));
     }
 
     fn append(&mut self, mut batch: AnyBatch) {
@@ -126,6 +178,18 @@ impl KafkaLog {
         self.end = self.doomed.take().unwrap_or(self.end);
         self.batches.retain(|batch| end_of(batch) <= self.end);
         self.epochs.insert(self.epoch() + 1, self.end);
+    }
+
+    /// Moves the partition to a broker that has just copied it.
+    pub fn reassign(&mut self) {
+        self.elect();
+        let mut epochs = BTreeMap::from([(self.epoch(), self.end)]);
+        for batch in &self.batches {
+            epochs.entry(batch.header().leader_epoch).or_insert(batch.header().base_offset);
+        }
+        self.epochs = epochs;
+        self.deleted.clear();
+        self.intact_from = self.intact_from.max(self.start);
     }
 
     fn is_aborted(&self, batch: &AnyBatch) -> bool {
@@ -206,12 +270,12 @@ impl KafkaLog {
     ) -> Result<PartitionData, ErrorCode> {
         let FetchPartition { fetch_offset: from, last_fetched_epoch: last, .. } = *asked;
         let mut data = PartitionData {
-            log_start_offset: self.start,
+            log_start_offset: self.log_start(),
             last_stable_offset: self.stable(),
-            high_watermark: self.end,
+            high_watermark: self.high_watermark(),
             ..PartitionData::default()
         };
-        if from < self.start || last > self.epoch() {
+        if from < self.log_start() || last > self.epoch() {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
         let diverging_epoch = self.epoch_end(last);
@@ -221,10 +285,15 @@ impl KafkaLog {
         if from > self.end {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
-        let limit = if only_committed { self.stable() } else { self.end };
+        let limit = if only_committed { self.stable() } else { self.high_watermark() };
         let (mut left, mut batches) =
             (usize::try_from(asked.partition_max_bytes).unwrap_or(0), Vec::<Bytes>::new());
-        for batch in self.batches.iter().filter(|batch| (from + 1..=limit).contains(&end_of(batch))) {
+        for batch in self
+            .deleted
+            .iter()
+            .chain(&self.batches)
+            .filter(|batch| (from + 1..=limit).contains(&end_of(batch)))
+        {
             if left > 0 || batches.is_empty() {
                 left = left.saturating_sub(batch.bytes().len());
                 batches.push(batch.bytes().clone());
@@ -239,7 +308,7 @@ impl KafkaLog {
     }
 
     pub(crate) fn contents(&self, log: LogId) -> Contents {
-        let [start, stable, end] = [self.start, self.stable(), self.end].map(i64::cast_unsigned);
+        let [start, stable, end] = [self.start, self.decided(), self.end].map(i64::cast_unsigned);
         let valid = records_of(self.batches.iter().filter(|batch| !self.is_aborted(batch)));
         Contents {
             log,

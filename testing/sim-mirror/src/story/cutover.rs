@@ -46,6 +46,8 @@ impl Story<'_> {
         self.start_clients();
         self.faults.is_on.set(self.one_in(2));
         source.behaviour().holds_fetches = self.one_in(3);
+        let stalls = source.shape.product != Product::Tidelog && self.one_in(2);
+        let stalled = stalls.then(|| self.stall_followers()).flatten();
         self.time.pass(self.between(0, 2_000)).await;
         self.loses_answers.set(source.shape.product != Product::Tidelog || self.one_in(2));
         self.time.pass(1_200).await;
@@ -57,6 +59,10 @@ impl Story<'_> {
         let release = async {
             self.time.pass(self.between(0, 4_000)).await;
             source.behaviour().holds_fetches = false;
+            if let Some(log) = stalled {
+                self.time.pass(self.between(0, 20_000)).await;
+                source.behaviour().log(log).resume_followers();
+            }
         };
         // The command dies at any point, most often near its decision.
         let life_ms = if self.one_in(4) { 10_400 - self.between(0, 100).pow(2) } else { 60_000 };
@@ -353,7 +359,7 @@ impl Story<'_> {
         }
     }
 
-    /// Repeats `copy-tail` until it succeeds, while answers get lost and a node may crash.
+    /// Repeats `copy-tail` or `failback` until it succeeds, while answers get lost and a node may crash.
     async fn copy_tail(&self, from: &Cluster, prefix: &str) {
         let (client, to) =
             (from.tool.client(), TailDestination { to: MIRROR.to_owned(), prefix: prefix.to_owned() });
@@ -368,11 +374,18 @@ impl Story<'_> {
                 .retain(|one| one.channel != KEYS || !prefix.is_empty() || !self.settings.has_short_deadline);
             report.outcome() == JobOutcome::Ok
         };
-        let attempt =
-            async || match Box::pin(mirror::copy_tail(&client, MIRROR, &to, self.time.now_ms(), &())).await {
+        let attempt = async || {
+            let result = match prefix.is_empty() && self.one_in(2) {
+                true => from.failback().await,
+                false => Box::pin(mirror::copy_tail(&client, MIRROR, &to, self.time.now_ms(), &()))
+                    .await
+                    .map_err(|error| error.to_string()),
+            };
+            match result {
                 Ok(report) if is_done(&report) => Ok(()),
                 other => Err(format!("{other:?}")),
-            };
+            }
+        };
         let crash = async {
             self.time.pass(self.between(0, 400)).await;
             let cluster = self.pick(&[self.home(), self.standby()]).filter(|_| self.one_in(2))?;

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_messages::access::ResourceKind;
 use tidelog_messages::protocol::{AccessRequest, Request};
@@ -11,7 +12,7 @@ use tidelog_sim::node::FREE_BYTES;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::Outcome;
 use tidelog_state::splits::SplitPlan;
-use tidelog_wire::ids::{GroupId, NodeId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
 use super::{EXTRA, KEYS, PLAIN, SHORT_DEADLINE_MS, Story};
 use crate::Place;
@@ -137,31 +138,81 @@ impl Story<'_> {
             self.journal.note(seen, &format_args!("for {ms} ms"));
             self.time.pass(ms).await;
         };
-        match self.between(0, 6) {
-            0 if !self.had_damage.replace(true) => source.behaviour().damages_once = true,
-            1 | 2 => {
-                source.behaviour().holds_fetches = true;
-                lasts(Seen::SlowFetches).await;
-                source.behaviour().holds_fetches = false;
-            }
-            3 => {
-                copy.pause(true).await;
-                lasts(Seen::Pause).await;
-                copy.pause(false).await;
-            }
-            4 => {
-                let rule = rule_of_mirrors(ResourceKind::Channel);
-                source.done(Request::Access(AccessRequest::Withdraw(rule.clone()))).await;
-                lasts(Seen::HiddenTopics).await;
-                source.done(Request::Access(AccessRequest::Allow(rule))).await;
-            }
-            _ => {
-                source.behaviour().is_cut = true;
-                lasts(Seen::Outage).await;
-                source.behaviour().is_cut = false;
-            }
+        let is_kafka = source.shape.product != Product::Tidelog;
+        if is_kafka && self.one_in(3) {
+            let log = self.stall_followers()?;
+            self.time.pass(ms).await;
+            source.behaviour().log(log).resume_followers();
+            return Some(());
         }
+        let kind = self.between(0, 6);
+        let meanwhile = async {
+            if is_kafka && kind > 2 && self.one_in(2) {
+                self.reassign(ms).await;
+            }
+        };
+        let disturbance = async {
+            match kind {
+                0 if !self.had_damage.replace(true) => source.behaviour().damages_once = true,
+                1 | 2 => {
+                    source.behaviour().holds_fetches = true;
+                    lasts(Seen::SlowFetches).await;
+                    source.behaviour().holds_fetches = false;
+                }
+                3 => {
+                    copy.pause(true).await;
+                    lasts(Seen::Pause).await;
+                    copy.pause(false).await;
+                }
+                4 => {
+                    let rule = rule_of_mirrors(ResourceKind::Channel);
+                    source.done(Request::Access(AccessRequest::Withdraw(rule.clone()))).await;
+                    lasts(Seen::HiddenTopics).await;
+                    source.done(Request::Access(AccessRequest::Allow(rule))).await;
+                }
+                _ => {
+                    source.behaviour().is_cut = true;
+                    lasts(Seen::Outage).await;
+                    source.behaviour().is_cut = false;
+                }
+            }
+        };
+        join(disturbance, meanwhile).await;
         Some(())
+    }
+
+    /// Kafka acknowledges the next records of a partition, but hides them until its followers resume.
+    pub(super) fn stall_followers(&self) -> Option<LogId> {
+        let (log, _) = self.home().leader(self.any_place(&[PLAIN])?)?;
+        self.home().behaviour().log(log).stall_followers();
+        self.journal.note(Seen::StalledFollowers, &log);
+        Some(log)
+    }
+
+    /// Kafka elects a leader of the compacted topic, and moves it to another broker after `ms`.
+    async fn reassign(&self, ms: u64) -> Option<()> {
+        let log = self.home().try_read((KEYS, 0)).await.ok()?.log;
+        self.home().behaviour().log(log).elect();
+        self.time.pass(ms * 3 / 4).await;
+        self.clean().await;
+        self.was_reassigned.set(true);
+        self.home().behaviour().log(log).reassign();
+        self.journal.note(Seen::Reassignment, &log);
+        Some(())
+    }
+
+    /// Kafka forgets a deletion in a crash, and an operator verifies the copy before a client deletes the records again.
+    async fn forget_trim(&self) -> Option<()> {
+        let (place, _) = self.trim().await?;
+        self.time.pass(self.between(0, 1_500)).await;
+        let log = self.home().read(place).await.log;
+        let saved = self.first_starts.borrow().get(&place).copied().unwrap_or(0);
+        self.home().behaviour().log(log).forget_start(saved.cast_signed());
+        self.home().behaviour().restarts += 1;
+        self.journal.note(Seen::EarlierStart, &(place, saved));
+        let verified = self.verify_under_load().await;
+        self.home().behaviour().log(log).delete_again();
+        verified
     }
 
     pub(super) async fn change_topics(&self) -> Option<()> {
@@ -185,6 +236,7 @@ impl Story<'_> {
             }
             1 => self.recreate().await?,
             2 | 3 if has_extra && source.shape.product != Product::Tidelog => self.truncate().await,
+            5 if source.shape.product == Product::Kafka => self.forget_trim().await?,
             4 | 5 => return self.trim().await.map(drop),
             _ => self.verify_under_load().await?,
         }

@@ -109,7 +109,8 @@ impl Story<'_> {
         // Nobody knows when an adopted log was complete, so each gap is a cause for doubt.
         let has_gaps =
             self.standby().name == self.world.old.name && (self.settings.fails_over || place.0 == KEYS);
-        let has_doubt = state == CopyState::Halted || state == CopyState::Unproven && !has_gaps;
+        let may_be_unproven = has_gaps || place.0 == KEYS && self.was_reassigned.get();
+        let has_doubt = state == CopyState::Halted || state == CopyState::Unproven && !may_be_unproven;
         assert!(
             !has_doubt || self.may_halt(place.0),
             "no copy halts without a cause: {place:?} is {state:?}: {problems:?}"

@@ -18,7 +18,7 @@ pub(crate) enum Mirror {
     Create(Definition),
     /// Shows how far the copies are behind the source, and why.
     ///
-    /// Exits with 4 if a mirror has a finding, or if the time of --wait is over.
+    /// Exits with 4 if a mirror has a finding, if its missing offsets are unknown, or if the time of --wait is over.
     Status(Status),
     /// Stops copying. The channels stay read-only.
     Pause(Named),
@@ -26,7 +26,7 @@ pub(crate) enum Mirror {
     Resume(Named),
     /// Deletes channels, so that the mirror copies them anew.
     ///
-    /// Records that the source no longer has are gone afterwards.
+    /// Records that the source no longer has are gone afterwards. A channel stays if the source does not show its topic.
     Recopy {
         /// Name of the mirror.
         name: String,
@@ -57,6 +57,17 @@ pub(crate) enum Mirror {
     ///
     /// Without --accept-loss, it only prints the loss.
     Failover(Failover),
+    /// Goes back to the source: makes the promoted channels read-only, and copies their new records and group offsets.
+    ///
+    /// First stop the clients of this cluster. A repetition continues the command, and writes no record twice.
+    /// Exits with 3 if a transaction is still open after the time of --wait.
+    Failback {
+        /// Name of the mirror.
+        name: String,
+        /// How long to wait for open transactions.
+        #[arg(long, value_name = "SECONDS", default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=86_400))]
+        wait: u64,
+    },
     /// Produces the committed records behind the promotion point to another cluster.
     ///
     /// Run it on the cluster that has these records, after making their channels read-only. A repetition

@@ -20,6 +20,11 @@ pub(super) fn problems(label: &str, all: &[MirrorProblem]) -> Vec<String> {
     all.iter().map(|problem| printable(&format!("{label}: {problem}"))).collect()
 }
 
+pub(super) fn change(name: &str, what: &str, channels: &[String]) -> String {
+    let names = if channels.is_empty() { String::new() } else { format!(": {}", list(channels)) };
+    format!("mirror {name} {what}{names}")
+}
+
 pub(super) fn plan(plan: &MirrorPlan) -> String {
     let size = |bytes: Option<u64>| or_unknown(bytes.map(HumanBytes));
     let topics = plan.topics.iter().map(|topic| row(&[&topic.name, &topic.partitions, &size(topic.bytes)]));

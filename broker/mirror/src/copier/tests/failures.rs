@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidelog_broker::Isolation;
-use tidelog_messages::kafka::{ErrorCode, FetchResponse};
+use tidelog_messages::kafka::{EpochEndOffset, ErrorCode, FetchResponse, PartitionData};
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, LogsCommand};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
@@ -275,4 +275,29 @@ async fn no_fetch_has_a_leader_epoch_from_old_metadata() {
         fixture.source.with(|script| script.fetches[0].topics[0].partitions[0].current_leader_epoch),
         -1
     );
+}
+
+/// Only compaction may explain a missing epoch. Here an old leader has come back with records that the copy never had.
+#[tokio::test]
+async fn a_compacted_source_that_has_continued_an_earlier_epoch_halts_its_copy() {
+    let fixture = Fixture::copying(&[("cleanup.policy", "compact")], |script| {
+        let log = script.log("keys", 0);
+        log.append(&["common"]);
+        log.epoch = 1;
+        log.append(&["lost"]);
+    })
+    .await;
+    fixture
+        .unnoticed(|script| {
+            let log = script.log("keys", 0);
+            log.batches.remove(&1);
+            log.epoch = 0;
+            log.append(&["of the old leader"]);
+            log.epoch = 2;
+            log.append(&["later"]);
+            let diverging_epoch = EpochEndOffset { epoch: 0, end_offset: 3 };
+            log.answers.insert((2, true), PartitionData { diverging_epoch, ..PartitionData::default() });
+        })
+        .await;
+    fixture.halts("keys", "epoch 0 ends at offset 3", 2).await;
 }

@@ -61,7 +61,7 @@ impl Fixture {
         }
     }
 
-    pub(super) async fn finished(&self, topic: &str) -> Result<u64, Vec<MirrorProblem>> {
+    pub(super) async fn finished(&self, topic: &str) -> Result<LastOffsets, Vec<MirrorProblem>> {
         Box::pin(finish(&self.mirrors, NAME, &[topic.to_owned()].into())).await
     }
 }
@@ -120,10 +120,11 @@ async fn an_offset_waits_for_the_output_that_was_written_before_it() {
     fixture.caught_up().await;
     assert_eq!(fixture.job_after(7, ok).await, "7");
 
-    assert_eq!(codes(&fixture.finished("m-in").await.unwrap_err()), ["E2548"]);
+    assert_eq!(codes(&fixture.finished("m-in").await.unwrap().members), ["E2548"]);
     fixture.list_job("consumer", "Empty");
     let before = fixture.finished("m-in").await.unwrap();
-    assert_eq!(fixture.finished("m-in").await, Ok(before));
+    assert_eq!(before.members, []);
+    assert_eq!(fixture.finished("m-in").await.unwrap(), before);
     assert_eq!(fixture.job_after(1, ok).await, "1", "a rewind");
     assert_ne!(fixture.finished("m-in").await.unwrap(), before);
 }
@@ -195,7 +196,7 @@ async fn a_queue_gets_the_first_unfinished_offset_and_the_settings() {
         assert_eq!((start.get(), settings.get(letters).map(String::as_str)), expected);
         assert_eq!(settings[limit], "7");
     }
-    assert_eq!(codes(&fixture.finished("m-in").await.unwrap_err()), ["E2548"]);
+    assert_eq!(codes(&fixture.finished("m-in").await.unwrap().members), ["E2548"]);
 
     // Regression: `verify` did not compare these settings.
     assert_eq!(fixture.verified_groups(1).await, "Ok []");

@@ -27,6 +27,8 @@ pub enum PromotionStep {
         problems: Vec<MirrorProblem>,
         /// The number of further problems.
         more: u64,
+        /// The hash of the source's state, if the only problems are groups with members.
+        seen: Option<u64>,
     },
     /// Nothing would be left behind now. Check again later with this hash of the source's state.
     Quiet(u64),
@@ -40,7 +42,10 @@ pub fn promote(name: &str, topics: &[String], seen: Option<u64>) -> TypedRequest
     TypedRequest::new(Request::Mirror(Box::new(request)), |answer| {
         let Answer::Mirror(answer) = answer else { return None };
         if let MirrorAnswer::Obstacles { problems, more } = *answer {
-            return Some(PromotionStep::Obstacles { problems, more });
+            return Some(PromotionStep::Obstacles { problems, more, seen: None });
+        }
+        if let MirrorAnswer::OnlyMembers { seen, problems, more } = *answer {
+            return Some(PromotionStep::Obstacles { problems, more, seen: Some(seen) });
         }
         if let MirrorAnswer::Quiet { seen } = *answer {
             return Some(PromotionStep::Quiet(seen));
@@ -119,7 +124,19 @@ pub fn compare_with_source(
     )
 }
 
-/// A `Pause`, `Retry`, `Recopy`, `Delete`, `Restore` or `RestoreCopy`. The answer has the channels that it concerns.
+/// Has channels copied anew. The answer has their names, and why other channels were kept.
+pub fn recopy(
+    name: String,
+    topics: Vec<String>,
+    accept_loss: bool,
+) -> TypedRequest<(Vec<String>, Vec<MirrorProblem>)> {
+    TypedRequest::new(
+        Request::Mirror(Box::new(MirrorRequest::Recopy { name, topics, accept_loss })),
+        mirror_content!(MirrorAnswer::Recopied { channels, kept } => (channels, kept)),
+    )
+}
+
+/// A `Pause`, `Retry`, `Delete`, `Restore` or `RestoreCopy`. The answer has the channels that it concerns.
 pub fn change_mirror(change: MirrorRequest) -> TypedRequest<Vec<String>> {
     TypedRequest::new(
         Request::Mirror(Box::new(change)),
