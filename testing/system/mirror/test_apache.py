@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import NewTopic, OffsetSpec
 
-from system.harness.kafka import only, send
+from system.harness.kafka import Kafka, only, send
 from system.harness.processes import SECONDS_MAX, run, until
 from system.mirror.sites import numbered, stored
 
@@ -124,7 +124,7 @@ def test_a_copy_outlasts_a_crash_that_brings_deleted_records_back_and_fails_back
     until("the copy follows the deletion", lambda: offset(target.kafka, OffsetSpec.earliest()) == 5)
     brokers.kill(0)
     brokers.restart(0)
-    until("the earlier log start", lambda: offset(brokers.kafka, OffsetSpec.earliest()) == 0)
+    until("the earlier log start", lambda: offset(Kafka(brokers.servers), OffsetSpec.earliest()) == 0, pause_max=1)
     target.run("mirror", "status", "kafka", "--wait", SECONDS_MAX)
 
     assert "shows the offsets 0..5 again" in target.run("mirror", "verify", "kafka")
