@@ -78,8 +78,11 @@ impl KafkaLog {
         self.earlier_start.map_or(self.start, |earlier| earlier.max(self.intact_from).min(self.start))
     }
 
+    /// Kafka deletes nothing above it. So it passes each batch of which the real log has deleted a part.
     pub(super) fn high_watermark(&self) -> i64 {
-        self.stalled_at.map_or(self.end, |end| end.max(self.start).min(self.end))
+        let cut = self.batches.first().filter(|first| first.header().base_offset < self.start);
+        let lowest = cut.map_or(self.start, end_of);
+        self.stalled_at.map_or(self.end, |end| end.max(lowest).min(self.end))
     }
 
     pub(super) fn stable(&self) -> i64 {
