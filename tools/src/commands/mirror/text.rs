@@ -22,6 +22,11 @@ pub(super) fn problems(label: &str, all: &[MirrorProblem]) -> Vec<String> {
     all.iter().map(|problem| printable(&format!("{label}: {problem}"))).collect()
 }
 
+pub(super) fn change(name: &str, what: &str, channels: &[String]) -> String {
+    let names = if channels.is_empty() { String::new() } else { format!(": {}", list(channels)) };
+    format!("mirror {name} {what}{names}")
+}
+
 pub(super) fn plan(plan: &MirrorPlan) -> String {
     let topic = |name: &String| {
         let place = plan.topics.binary_search_by(|topic| topic.name.cmp(name)).ok();
