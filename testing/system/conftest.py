@@ -25,6 +25,7 @@ OPTIONS = {
     "--seconds": (float, "how long a measurement, or each of its rounds, lasts"),
     "--rounds": (int, "the pairs of a comparison; http-reading: requests for each route; file-systems: power cuts"),
     "--changes": (int, "kafka-leader-changes: how many"),
+    "--sequences": (int, "kafka-differences: how many, with the seeds from `--seed` on"),
     "--librdkafka": (path, "kafka-suite: a source tree that is built already"),
     "--from": (str, "upgrade: the commit or tag to build and to begin with"),
     "--from-programs": (path, "upgrade: the older programs, if they are built already"),

@@ -80,6 +80,8 @@ use std::sync::{Arc, Weak};
 pub use tidelog_consensus::core::ProposeError;
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
 use tidelog_engine::encryption::MasterKeys;
+#[doc(hidden)]
+pub use tidelog_engine::{defects, seeded};
 pub use tidelog_messages::access::{Principal, Roles};
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::NodeHandle;

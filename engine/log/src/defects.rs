@@ -10,7 +10,8 @@
 //! each branch, and removes it.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker, and the fourth in transactions and work queues. Backups, mirrors and encryption follow.
+//! reading. The third part is in the broker, and the fourth in transactions and work queues. Backups, mirrors, encryption and
+//! the handlers of Kafka's requests follow.
 //! `docs/testing/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
@@ -336,6 +337,13 @@ defects! {
     RetryHashesCiphertext,
     /// The archive gets a segment before the key file that it needs.
     SegmentBeforeKey,
+
+    /// `ListOffsets` finds a record by its time, and does not return that time.
+    TimeWithoutTimestamp,
+    /// `CreatePartitions` adds the partitions although the client only asks whether it could.
+    ValidationAddsPartitions,
+    /// `EndTxn` answers a fenced producer with the error code of its first two versions.
+    FencedAsOldEpoch,
 }
 
 thread_local! {

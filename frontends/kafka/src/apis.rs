@@ -22,6 +22,7 @@ mod metadata;
 mod node_configs;
 mod offset_for_leader_epoch;
 mod produce;
+mod repetitions;
 mod share;
 mod transactions;
 

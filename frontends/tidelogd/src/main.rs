@@ -13,6 +13,7 @@ mod systemd;
 use std::path::Path;
 use std::process::ExitCode;
 
+use tidelog_broker::defects::{self, Defect};
 use tidelog_server::config::{self, ConfigError, Invocation};
 
 #[cfg(feature = "jemalloc")]
@@ -45,7 +46,11 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(Invocation::Run { configuration, mode }) => {
-            run::run(&configuration, mode, &advice(Some(&configuration.settings.data_dir))).into()
+            // Only a build for tests has seeded defects.
+            let named = defects::ENABLED.then(|| std::env::var("SEEDED_DEFECT").ok()).flatten();
+            let defect =
+                named.and_then(|name| Defect::ALL.iter().copied().find(|one| format!("{one:?}") == name));
+            run::run(&configuration, mode, defect, &advice(Some(&configuration.settings.data_dir))).into()
         }
         Err(ConfigError::Usage(error)) if !error.use_stderr() => error.exit(),
         Err(error) => {

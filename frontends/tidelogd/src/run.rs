@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tidelog_broker::defects::{self, Defect};
 use tidelog_server::config::{Configuration, StartMode};
 use tidelog_server::{Builder, Phase, Server, ServerError};
 
@@ -25,8 +26,13 @@ const EXIT_CUT_SHORT: u8 = 4;
 const EXIT_UNAVAILABLE: u8 = 5;
 
 /// Runs a node until it is told to stop, and returns the exit code. `mode` says how to treat its
-/// data directory. `advice` ends the error of a refused start.
-pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) -> u8 {
+/// data directory. The threads of the front-ends play the seeded `defect`. `advice` ends the error of a refused start.
+pub(crate) fn run(
+    configuration: &Configuration,
+    mode: StartMode,
+    defect: Option<Defect>,
+    advice: &str,
+) -> u8 {
     if let Err(source) = logs::start(configuration.settings.log_format, configuration.settings.log_level) {
         eprintln!(
             "{}; {advice}",
@@ -34,7 +40,7 @@ pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) 
         );
         return EXIT_UNAVAILABLE;
     }
-    let code = run_logged(configuration, mode).unwrap_or_else(|error| {
+    let code = run_logged(configuration, mode, defect).unwrap_or_else(|error| {
         tracing::error!("{error}; {advice}");
         if error.may_pass() { EXIT_UNAVAILABLE } else { EXIT_FAILED }
     });
@@ -69,11 +75,16 @@ fn raise_file_limit() {
     }
 }
 
-fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
+fn run_logged(
+    configuration: &Configuration,
+    mode: StartMode,
+    defect: Option<Defect>,
+) -> Result<u8, ServerError> {
     let built = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(workers())
         .thread_name("front-ends")
+        .on_thread_start(move || defects::play(defect))
         .build();
     let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
     let code = runtime.block_on(async {

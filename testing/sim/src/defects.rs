@@ -20,6 +20,8 @@ pub enum Catcher {
     Search(Option<Focus>),
     /// `cargo xtask defects` simulates two clusters with a mirror, in `testing/sim-mirror`.
     TwoClusters,
+    /// `cargo xtask kafka-differences` compares the answers of a real node with those of Apache Kafka.
+    ApacheKafka,
     /// A test in this file activates the defect, and expects its effect. The gate runs it.
     Test(&'static str),
 }
@@ -28,7 +30,7 @@ pub enum Catcher {
 #[must_use]
 #[rustfmt::skip]
 pub const fn catcher(defect: Defect) -> Catcher {
-    use Catcher::{Search, Test, TwoClusters};
+    use Catcher::{ApacheKafka, Search, Test, TwoClusters};
     use Defect::*;
     match defect {
         AckBeforeQuorum | SkipSync | SkipRecoveredTailSync | SkipVoteWrite | ApplyTwice | IgnoreGeneration
@@ -73,6 +75,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         ReportMembersEarly => Test("consensus/raft/src/core/tests/members.rs"),
         SearchOnlyOldEntries => Test("consensus/raft/src/core/tests/memory.rs"),
         RepeatReadNumbers => Test("consensus/raft/src/core/tests/stalls.rs"),
+        TimeWithoutTimestamp | ValidationAddsPartitions | FencedAsOldEpoch => ApacheKafka,
         PlaceOnLostGroup => Test("consensus/state/src/cluster/tests.rs"),
         RemoveNodeOfUnstartedGroup | ReplaceBeforeAccepted => Test("consensus/node/src/placement/tests.rs"),
         StartWithoutFirstCheckpoint => Test("consensus/node/src/runtime/replicas/beginning.rs"),

@@ -69,6 +69,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("kafka-clients").needs(JAVA).needs(&[debian::KCAT, debian::NPM, debian::JETTY]),
         Step::new("kafka-leader-changes", format!("kafka-leader-changes --seed {seed}")).needs(JAVA),
         Step::task("kafka-rolling-restart").needs(PYTHON),
+        Step::new("kafka-differences", format!("kafka-differences --seed {seed}")).needs(JAVA),
         Step::task("kafka-suite").needs(&[debian::PYTHON, debian::NPM]).needs(debian::LIBRDKAFKA_BUILD),
         Step::task("mirror").needs(JAVA).needs(&[debian::NPM]),
         Step::task("faults").needs(NAMESPACES).needs(&[debian::PROMETHEUS, debian::FAKETIME, debian::KCAT]),

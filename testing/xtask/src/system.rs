@@ -55,6 +55,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("kafka-clients", Kind::Parallel(8), "clients", "run real Kafka clients; --quick only those of the gate"),
     task("kafka-leader-changes", Kind::Serial, "kafka/test_leader_changes.py", "change leaders under producers"),
     task("kafka-rolling-restart", Kind::Serial, "kafka/test_rolling_restart.py", "restart nodes under consumer groups"),
+    task("kafka-differences", Kind::Serial, "differences", "compare answers with Apache Kafka: --seed, --sequences"),
     task("kafka-suite", Kind::Parallel(5), "kafka/test_librdkafka.py", "run librdkafka's own tests"),
     task("mirror", Kind::Parallel(4), "mirror", "move clients between two clusters; --quick only the story of the gate"),
     task("encryption", Kind::Serial, "encryption", "enable, rotate and retire keys, and search all files; --quick for the gate"),

@@ -106,12 +106,12 @@ impl ConsumerGroups<'_> {
                 let log = positions::log_of(&catalogue, &topic.name, partition_index);
                 let error_code = match (allowed, log) {
                     (Err(error_code), _) => error_code,
+                    (Ok(()), None) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                     (Ok(()), _) if read.contains(&topic.name) => ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC,
                     (Ok(()), Some(log)) => {
                         logs.insert(log);
                         ErrorCode::NONE
                     }
-                    (Ok(()), None) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 };
                 OffsetDeleteResponsePartition { partition_index, error_code }
             });

@@ -431,8 +431,11 @@ impl ClassicGroup {
 
     /// Checks that the sender is a member of this epoch, and notes that it is alive.
     fn check(&mut self, now: Duration, sender: &Sender, epoch: i32) -> Result<(), ErrorCode> {
-        if self.with_instance(sender.instance_id.as_deref()).is_some_and(|(id, _)| *id != sender.member_id) {
-            return Err(ErrorCode::FENCED_INSTANCE_ID);
+        if let Some(instance) = &sender.instance_id {
+            let (owner, _) = self.with_instance(Some(instance)).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+            if *owner != sender.member_id {
+                return Err(ErrorCode::FENCED_INSTANCE_ID);
+            }
         }
         let member = self.members.get_mut(&sender.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         if epoch != self.epoch {

@@ -16,6 +16,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_messages::protocol::SettingInfo;
 
+use super::repetitions::once_each;
 use super::{metadata, node_configs};
 use crate::brokers::serving;
 use crate::connection::Client;
@@ -207,11 +208,15 @@ pub(super) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> Al
         let others = others.chain(of_group.into_iter().flatten().map(|setting| setting.name));
         let others = others.map(|name| (name, SettingChange::Reset));
         let mut changes: BTreeMap<String, SettingChange> = others.collect();
-        changes.extend(configs.into_iter().map(|config| {
-            let change = config.value.map_or(SettingChange::Reset, SettingChange::Set);
-            (config.name, change)
-        }));
-        let changed = change(broker, resource_type, &resource_name, changes, request.validate_only).await;
+        let configs = once_each("setting", configs, |config| config.name.clone());
+        let named = configs.into_iter().try_for_each(|(config, once)| {
+            changes.insert(config.name, config.value.map_or(SettingChange::Reset, SettingChange::Set));
+            once
+        });
+        let changed = match named {
+            Ok(()) => change(broker, resource_type, &resource_name, changes, request.validate_only).await,
+            Err(refused) => Err(refused),
+        };
         responses.push(response(resource_type, resource_name, changed));
     }
     AlterConfigsResponse { responses, ..AlterConfigsResponse::default() }
@@ -224,7 +229,9 @@ pub(super) async fn alter(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     for IncrementalAlterConfigsResource { resource_type, resource_name, configs } in request.resources {
-        let changes: Result<BTreeMap<_, _>, Refused> = configs.into_iter().map(operation).collect();
+        let configs = once_each("setting", configs, |config| config.name.clone()).into_iter();
+        let changes: Result<BTreeMap<_, _>, Refused> =
+            configs.map(|(config, once)| once.and_then(|()| operation(config))).collect();
         let changed = match changes {
             Ok(changes) => {
                 change(broker, resource_type, &resource_name, changes, request.validate_only).await

@@ -1,6 +1,6 @@
 //! `CreatePartitions`: adds partitions to topics.
 
-use tidelog_broker::{Broker, BrokerError, Share};
+use tidelog_broker::{Broker, BrokerError, Share, seeded};
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
@@ -9,13 +9,18 @@ use tidelog_messages::kafka::{
 use tidelog_wire::lengths::wide;
 
 use super::create_topics::{check_assigned, nodes};
+use super::repetitions::once_each;
 use crate::errors::{self, Refused};
 
 pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
     let mut promised = Vec::new();
-    for topic in request.topics {
-        let added = add_to_one(broker, &topic, request.validate_only).await;
+    let only_check = request.validate_only && !seeded!(ValidationAddsPartitions);
+    for (topic, once) in once_each("topic", request.topics, |topic| topic.name.clone()) {
+        let added = match once {
+            Ok(()) => add_to_one(broker, &topic, only_check).await,
+            Err(refused) => Err(refused),
+        };
         let (error_code, error_message) = errors::fields(added.map(|shares| promised.extend(shares)));
         results.push(CreatePartitionsTopicResult { name: topic.name, error_code, error_message });
     }

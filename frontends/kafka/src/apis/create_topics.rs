@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef, Channels, NewSettings};
-use tidelog_messages::access::Operation;
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse, ErrorCode,
 };
@@ -17,6 +17,7 @@ use tidelog_wire::ids::{ChannelUuid, Generation};
 use tidelog_wire::lengths::wide;
 
 use super::configs;
+use super::repetitions::once_each;
 use crate::KafkaSettings;
 use crate::errors::{self, Refused};
 
@@ -32,10 +33,13 @@ pub(super) async fn answer(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let nodes = nodes(broker);
-    let checked: Vec<(String, Result<Checked, Refused>)> = once_each(request.topics)
-        .into_iter()
-        .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes, node_settings))))
-        .collect();
+    let checked: Vec<(String, Result<Checked, Refused>)> =
+        once_each("topic", request.topics, |topic| topic.name.clone())
+            .into_iter()
+            .map(|(topic, once)| {
+                (topic.name.clone(), once.and_then(|()| check(broker, topic, &nodes, node_settings)))
+            })
+            .collect();
     let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
     let created: Vec<Result<CreatedChannel, Refused>> =
         if request.validate_only { check_all(broker, &valid) } else { create_all(broker, &valid).await };
@@ -44,26 +48,14 @@ pub(super) async fn answer(
         let result = new.and_then(|new| Ok((created.next().unwrap_or_else(no_result)?, new)));
         match result {
             Ok((created, (new, settings))) => describe_created(broker, created.uuid, new, &settings),
-            Err(refused) => CreatableTopicResult { name, ..errors::refusal!(CreatableTopicResult, refused) },
+            Err(refused) => CreatableTopicResult {
+                name,
+                configs: Some(Vec::new()),
+                ..errors::refusal!(CreatableTopicResult, refused)
+            },
         }
     });
     CreateTopicsResponse { topics: topics.collect(), ..CreateTopicsResponse::default() }
-}
-
-/// A topic that is named more than once is refused, and has one answer like every other.
-fn once_each(topics: Vec<CreatableTopic>) -> Vec<(String, Result<CreatableTopic, Refused>)> {
-    let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
-    let mut uses: BTreeMap<&str, usize> = BTreeMap::new();
-    for name in &names {
-        *uses.entry(name).or_default() += 1;
-    }
-    let once = topics.into_iter().filter_map(|topic| {
-        let repeated = uses.remove(topic.name.as_str())? > 1;
-        let message = || "the request names this topic more than once".to_owned();
-        let name = topic.name.clone();
-        Some((name, if repeated { Err((ErrorCode::INVALID_REQUEST, message())) } else { Ok(topic) }))
-    });
-    once.collect()
 }
 
 fn no_result<T>() -> Result<T, Refused> {
@@ -124,6 +116,16 @@ fn describe_created(
     new: NewChannel,
     settings: &NewSettings,
 ) -> CreatableTopicResult {
+    // The settings include the defaults that an operator has set for the name.
+    if !broker.may(Operation::DescribeConfigs, ResourceKind::Channel, &new.name) {
+        return CreatableTopicResult {
+            name: new.name,
+            topic_id,
+            configs: Some(Vec::new()),
+            topic_config_error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ..CreatableTopicResult::default()
+        };
+    }
     // The number that the cluster chose is known once the topic exists.
     let found = broker.cluster().metadata(Some(std::slice::from_ref(&new.name))).ok();
     let info = found.and_then(|found| found.channels.into_iter().next());
@@ -152,6 +154,9 @@ fn check(
     }
     let (partitions, replicas) = if topic.assignments.is_empty() {
         (topic.num_partitions, topic.replication_factor)
+    } else if topic.num_partitions != -1 || topic.replication_factor != -1 {
+        let message = "a topic with an assignment must have -1 as its numbers of partitions and of replicas";
+        return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
     } else {
         let assigned: BTreeMap<i32, &[i32]> =
             topic.assignments.iter().map(|one| (one.partition_index, one.broker_ids.as_slice())).collect();
@@ -167,6 +172,10 @@ fn check(
         },
     };
     let replicas = check_replicas(replicas, nodes.len(), node_settings)?;
+    if let Some(config) = topic.configs.iter().find(|config| config.value.is_none()) {
+        let message = format!("setting `{}` has no value: give it one, or leave it out", config.name);
+        return Err((ErrorCode::INVALID_CONFIG, message));
+    }
     let wanted =
         topic.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
     let settings = broker.channels().new_settings(wanted, replicas);
@@ -211,21 +220,4 @@ pub(super) fn check_assigned<'a>(
     }
     let message = "the cluster chooses the nodes of each partition; pass a number of replicas instead";
     Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, message.to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Story: a request that only asked whether topics could be created got one answer for each
-    /// repetition of a name, so a small request had a large answer.
-    #[test]
-    fn a_topic_that_is_named_twice_is_refused_once() {
-        let named = |name: &str| CreatableTopic { name: name.to_owned(), ..CreatableTopic::default() };
-        let asked = once_each(vec![named("orders"), named("bills"), named("orders")]);
-        let code = |refused: Refused| refused.0;
-        let found: Vec<_> = asked.into_iter().map(|(name, topic)| (name, topic.map_err(code))).collect();
-        let refused = Err(ErrorCode::INVALID_REQUEST);
-        assert_eq!(found, [("orders".to_owned(), refused), ("bills".to_owned(), Ok(named("bills")))]);
-    }
 }

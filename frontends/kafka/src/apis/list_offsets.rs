@@ -3,7 +3,7 @@
 //! Every replica answers. Kafka refers clients to the leader instead, but aiokafka then
 //! asks the same node again for 5 minutes, and librdkafka reports an error to its user.
 
-use tidelog_broker::{Broker, BrokerError, ChannelRef, FoundOffset, OffsetQuery};
+use tidelog_broker::{Broker, BrokerError, ChannelRef, FoundOffset, OffsetQuery, seeded};
 use tidelog_messages::access::Operation;
 use tidelog_messages::kafka::{
     ErrorCode, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -87,7 +87,7 @@ fn response(
     let epoch = broker.channels().leader_epoch(log).filter(|_| has_epoch);
     ListOffsetsPartitionResponse {
         offset: offset(at.get()),
-        timestamp: time.map_or(-1, TimestampMs::get),
+        timestamp: time.filter(|_| !seeded!(TimeWithoutTimestamp)).map_or(-1, TimestampMs::get),
         leader_epoch: epoch.map_or(-1, |epoch| epoch.get()),
         ..Default::default()
     }

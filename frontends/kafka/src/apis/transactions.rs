@@ -9,7 +9,7 @@ mod describe_producers;
 mod tests;
 mod tools;
 
-use tidelog_broker::{Broker, Protocol, TransactionSession};
+use tidelog_broker::{Broker, Protocol, TransactionSession, seeded};
 use tidelog_messages::kafka::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, ApiVersionsResponse, EndTxnRequest,
     EndTxnResponse, ErrorCode, FinalizedFeature, Request, Response, SupportedFeature, TxnOffsetCommitRequest,
@@ -93,16 +93,16 @@ async fn end(
     let (id, producer) =
         (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
     let end = if request.committed { TransactionEnd::Committed } else { TransactionEnd::Aborted };
+    let knows = if seeded!(FencedAsOldEpoch) { Knows::default() } else { knows(version) };
     match broker.transactions().end(session, id, producer, end, protocol(version, NEW_FROM)).await {
         Ok(next) => EndTxnResponse {
             producer_id: next.id.get(),
             producer_epoch: next.epoch,
             ..EndTxnResponse::default()
         },
-        Err(error) => EndTxnResponse {
-            error_code: errors::of_coordinator(&error, knows(version)),
-            ..EndTxnResponse::default()
-        },
+        Err(error) => {
+            EndTxnResponse { error_code: errors::of_coordinator(&error, knows), ..EndTxnResponse::default() }
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //! protocol. `cargo xtask kafka-clients` runs real ones.
 
 mod administration;
+mod differences;
 mod isolation;
 mod management;
 mod memory;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tidelog_broker::Broker;
+use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup, ErrorCode,
 };
@@ -18,7 +19,8 @@ pub(super) async fn answer(
     // Each group once. Otherwise a small request could have an answer of any size.
     for group_id in BTreeSet::from_iter(request.group_ids) {
         let described = match broker.consumer_groups().describe_consumers(&group_id).await {
-            Ok(Some(described)) => described,
+            Ok(Some(described)) if may_see_topics(broker, &described) => described,
+            Ok(Some(_)) => failed(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
             Ok(None) => DescribedConsumerGroup {
                 error_message: Some(format!(
                     "no member of group `{group_id}` uses `group.protocol=consumer`"
@@ -32,4 +34,11 @@ pub(super) async fn answer(
         response.groups.push(DescribedConsumerGroup { group_id, authorized_operations, ..described });
     }
     response
+}
+
+/// Assignments name topics that exist, and tell their ids and partitions.
+fn may_see_topics(broker: &Broker, group: &DescribedConsumerGroup) -> bool {
+    let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+    let mut topics = assignments.flat_map(|assignment| &assignment.topic_partitions);
+    topics.all(|topic| broker.may(Operation::Describe, ResourceKind::Channel, &topic.topic_name))
 }
