@@ -68,7 +68,13 @@ class Broker:
         """Returns once all changes of topics, settings and ACLs have their effect. tidelog answers only then."""
 
     def await_transaction(self, name):
-        """Returns once the transactional id is not between its decision and its control batches."""
+        """Returns once the coordinator has noted the end of a transaction. Both brokers do that after their answer."""
+
+        def has_ended():
+            [found] = self.control.ask("DescribeTransactions", 0, {"transactional_ids": [name]})["transaction_states"]
+            return not found["transaction_state"].startswith("Prepare")
+
+        wait(f"the end of the transaction of {name}", has_ended)
 
     def await_rebalance(self, group, members):
         """Returns once the group has so many members, and waits for them to join."""
@@ -116,13 +122,6 @@ class Apache(Broker):
             return [value["value"] for entry in entries for value in entry["values"]] == [self.mark]
 
         wait("Kafka applies its metadata", is_shown)
-
-    def await_transaction(self, name):
-        def has_ended():
-            [found] = self.control.ask("DescribeTransactions", 0, {"transactional_ids": [name]})["transaction_states"]
-            return not found["transaction_state"].startswith("Prepare")
-
-        wait(f"the end of the transaction of {name}", has_ended)
 
 
 class Side:
