@@ -87,9 +87,10 @@ pub enum BrokerError {
     )]
     UnknownProducer { producer: ProducerId, found: i32 },
     #[error(
-        "E2760 log {log}: an earlier batch of this producer had the same epoch and sequence numbers, but another record at \
-         offset {offset}; nothing was appended: send the records again with a new epoch or producer id"
+        "E2760 log {log}: an earlier batch of this producer had the same epoch and sequence numbers, but other records; \
+         nothing was appended: send the records again with a new epoch or producer id"
     )]
+    // The message omits the offset, because a producer that may not read could guess the stored records one by one.
     OtherRecords { log: LogId, offset: Offset },
     #[error(
         "E2761 log {log}: the batch has the sequence numbers of a stored one, which the node could not compare with it; cause: \

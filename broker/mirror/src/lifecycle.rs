@@ -65,7 +65,7 @@ pub(crate) async fn create(
     adopt: bool,
 ) -> Answered {
     let mut plan = checked_plan(mirrors, name, &spec, adopt).await?;
-    let adopts_rules = adopt && spec.acls;
+    let copies_rules = spec.acls;
     let (created, mut found) = (!plan.is_blocked(), adoption::Found::default());
     if created && adopt {
         let client = mirrors.client(name, Some(&plan.cluster_id));
@@ -73,6 +73,8 @@ pub(crate) async fn create(
         crate::plan::note_adoption(&mut plan, &mirrors.catalogue(), name, Some(&found.names));
         Box::pin(crate::sync::yield_commits(mirrors, &client, &spec, &found.names)).await.map_err(refused)?;
     }
+    // Only the way back adopts channels. Any other mirror leaves the operator's rules alone.
+    let adopts_rules = copies_rules && !found.channels.is_empty();
     if created {
         let (spec, cluster_id) = (Box::new(spec), plan.cluster_id.clone());
         change(
@@ -84,7 +86,7 @@ pub(crate) async fn create(
         )
         .await?;
     }
-    if created && adopts_rules {
+    if adopts_rules {
         Box::pin(crate::sync::rules::adopt(mirrors, caller, name)).await?;
     }
     let (adopted, not_adopted) = (found.names.into_iter().collect(), found.refused);

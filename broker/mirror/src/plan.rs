@@ -263,7 +263,7 @@ impl Planner<'_> {
                         self.check_deadline(&first_copy, &name, &wanted.values);
                     }
                     Err(error) => {
-                        self.verdicts.topic(&name).block("the source does not tell its settings", error)
+                        self.verdicts.topic(&name).block("the source does not tell its settings", error);
                     }
                 }
             }

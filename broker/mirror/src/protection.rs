@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::kafka::{
-    ApiKey, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+    ApiKey, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, ErrorCode,
 };
 use tidelog_messages::protocol::{
     ENCRYPTION_SETTING, ErrorReply, PROTECTION_KEY, REVOKED_SETTING_PREFIX, typed,
@@ -50,7 +50,11 @@ pub(crate) async fn missing(
     client: &Client,
     catalogue: &Catalogue,
 ) -> Result<Option<Vec<Problem>>, SourceError> {
-    let settings = broker_settings(client, None, &[PROTECTION_KEY]).await?;
+    let settings = match broker_settings(client, None, &[PROTECTION_KEY]).await {
+        // An older release demands the permission for ordinary settings.
+        Err(error) if error.refusal() == Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => return Ok(None),
+        settings => settings?,
+    };
     let Some(encryption) = settings.iter().find(|one| one.name == ENCRYPTION_SETTING) else {
         return Ok(None);
     };

@@ -52,13 +52,16 @@ fn kind(catalogue: &Catalogue, name: &str, channel: &Channel, prefix: &str) -> O
     (has_diverged && !prefix.is_empty()).then_some(Kind::Diverged)
 }
 
-/// Whether the channel was created here after the mirror had stopped following its name.
+/// Whether the channel was created here after the mirror had stopped following its name. A channel that is older than all
+/// channels of the mirror belongs to another tenant.
 fn is_newer(catalogue: &Catalogue, name: &str, channel: &Channel) -> bool {
+    let oldest_copy = || catalogue.linked(name).map(|(copy, _)| copy.generation).min();
     channel.is_live()
         && catalogue.link(channel.generation).is_none()
         && catalogue
             .mirror(name)
             .is_some_and(|mirror| mirror.spec.has_topic(&channel.name) && !mirror.follows(&channel.name))
+        && oldest_copy().is_none_or(|oldest| channel.generation > oldest)
 }
 
 /// The end of the copied records of a promoted or newer log, and the first offset of its tail.

@@ -24,9 +24,10 @@ const BACKLOG: u32 = 1024;
 pub(super) async fn while_cut_off(socket: TcpListener, address: SocketAddr, shared: &Shared) -> TcpListener {
     drop(socket);
     loop {
-        let reserved = reserve(address);
+        let mut reserved = reserve(address);
         while shared.observer.is_cut_off() {
             sleep(LOOK_EVERY).await;
+            reserved = reserved.or_else(|_| reserve(address));
         }
         match reserved.and_then(listen) {
             Ok(socket) => return socket,

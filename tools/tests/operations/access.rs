@@ -143,7 +143,7 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
     // Regression: librdkafka waited for a minute after the machine of its leader went silent.
     assert_eq!(value("socket.timeout.ms"), Some("2500"));
     assert!(std::fs::read(value("ssl.ca.location").unwrap()).unwrap().starts_with(b"-----BEGIN"));
-    let mut stream = TcpStream::connect(value("bootstrap.servers").unwrap()).unwrap();
+    let mut stream = eventually("a connection", || TcpStream::connect(value("bootstrap.servers").unwrap()));
     // A request for the versions of all APIs, which needs no login.
     stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff]).unwrap();
     let mut answer = Vec::new();

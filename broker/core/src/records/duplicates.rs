@@ -59,7 +59,8 @@ impl Records<'_> {
             return Ok(());
         }
         let retry = Retry { log, batch, offsets: found.base_offset..found.last_offset.plus(1) };
-        let compared = self.context.effects().by(deadline, self.first_difference(&retry, deadline)).await;
+        let comparing = Box::pin(self.first_difference(&retry, deadline));
+        let compared = self.context.effects().by(deadline, comparing).await;
         match compared.unwrap_or_else(|| Err(not_ready!("the stored batch"))) {
             Ok(None) => Ok(()),
             Ok(Some(offset)) => Err(BrokerError::OtherRecords { log, offset }),

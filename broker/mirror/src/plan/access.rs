@@ -96,7 +96,7 @@ impl Planner<'_> {
                 match passwords.contains(name) {
                     true => user.note(PlanOutcome::WillNotWork, code, "it has no password here"),
                     false => {
-                        user.note(PlanOutcome::Unknown, code, "it has no password here, and may need one")
+                        user.note(PlanOutcome::Unknown, code, "it has no password here, and may need one");
                     }
                 }
             }

@@ -40,7 +40,7 @@ impl Planner<'_> {
                     others.insert(group.name.clone());
                 }
                 Err(error) => {
-                    self.verdicts.group(&group.name).block("the source does not tell its offsets", error)
+                    self.verdicts.group(&group.name).block("the source does not tell its offsets", error);
                 }
             }
         }

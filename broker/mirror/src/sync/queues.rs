@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidelog_messages::kafka::DescribeConfigsResourceResult;
 use tidelog_messages::protocol::{
-    Answer, ErrorReply, MirrorProblem, MirrorSpec, QueueRequest, QueueStep, Request, Retry, typed,
+    Answer, ErrorReply, MirrorProblem, MirrorSpec, QueueRequest, Request, Retry, typed,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::queues::DEAD_LETTERS;

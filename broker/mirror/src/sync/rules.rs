@@ -439,7 +439,10 @@ pub(crate) async fn adopt(mirrors: &Mirrors, caller: &Context, name: &str) -> Re
     scope.find_local_groups(mirrors, &mut LocalGroups::default()).await?;
 
     let wanted = scope.translate(&acls).rules;
-    let allowances = wanted.iter().filter(|(key, _)| key.effect == Effect::Allow);
+    // A rule for transactional ids may also serve other tenants, and cannot be narrowed.
+    let allowances = wanted
+        .iter()
+        .filter(|(key, _)| key.effect == Effect::Allow && key.resource.kind != ResourceKind::Transaction);
     let rules = allowances.filter_map(|(key, listed)| Some(key.with(listed & scope.in_effect.get(key)?)));
     let rules = rules.filter(|rule| !rule.operations.is_empty()).collect();
     let change = MirrorChange::Remember { released: Vec::new(), rules };

@@ -271,6 +271,20 @@ fn a_failback_stops_the_writes_waits_for_transactions_and_finds_later_channels()
     });
 }
 
+/// Regression: a failback made each matching channel read-only and copied it, also that of another tenant.
+#[test]
+fn a_failback_leaves_a_channel_alone_that_is_older_than_the_mirror() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        new.create("organs", 1, &[]).await;
+        mirror_orders(old, new).await;
+        new.promote().await;
+
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+
+        write(new, ("organs", 0), "still writable", None).await;
+    });
+}
+
 /// Regression: one deleted topic made `recopy` refuse all others.
 #[test]
 fn a_recopy_keeps_the_channel_of_a_deleted_topic_and_replaces_the_others() {

@@ -42,7 +42,7 @@ impl Decodings {
                     write!(out, r#","{part}_schema":{},"{part}_decoded":{json}"#, to_json(schema))?;
                 }
                 Some(Decoded::Failed(ErrorText { message, .. })) => {
-                    write!(out, r#","{part}_error":{}"#, to_json(message))?
+                    write!(out, r#","{part}_error":{}"#, to_json(message))?;
                 }
                 None => {}
             }

@@ -67,6 +67,11 @@ async fn an_adopting_mirror_takes_over_the_allowances_that_its_source_has_too() 
     let created = created.await.unwrap();
     assert!(matches!(&created, MirrorAnswer::Created(done) if done.created), "{created:?}");
 
+    let mirrors = &fixture.mirrors;
+    let copied = mirrors.catalogue().mirror(NAME).unwrap().rules.clone();
+    assert!(copied.is_empty(), "without an adopted channel, the rules stay the operator's: {copied:?}");
+
+    Box::pin(crate::sync::rules::adopt(mirrors, &mirrors.broker, NAME)).await.unwrap();
     let rules = fixture.rules_after("allow joe read other").await;
     assert_eq!(rules, ["user:bob write channel:m-in", "user:bob read channel:own"]);
 }

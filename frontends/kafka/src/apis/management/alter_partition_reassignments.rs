@@ -153,7 +153,9 @@ impl Rules<'_> {
                  change their number"
             )));
         }
-        if u32::try_from(wanted.len()) == Ok(topic.replicas) {
+        // While a replica moves, Metadata lists both of its nodes. A tool that sends this list back asks for no change.
+        let repeats_move = wanted == present && present.len().is_multiple_of(2);
+        if repeats_move || u32::try_from(wanted.len()) == Ok(topic.replicas) {
             return Ok(topic.replicas);
         }
         if !self.may_change {
