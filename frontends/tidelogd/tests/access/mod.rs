@@ -107,7 +107,7 @@ impl Scene {
             None => begun.with_no_client_auth(),
         };
         let name = ServerName::try_from(host.to_owned()).unwrap();
-        let stream = tidelog_testkit::eventually_async("a connection", || TcpStream::connect(address)).await;
+        let stream = eventually_async("a connection", || TcpStream::connect(address)).await;
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
@@ -186,8 +186,7 @@ async fn hostile_bytes_before_the_login_close_their_connection_only() {
     let oversized = i32::try_from(KAFKA_FRAME_BYTES_BEFORE_LOGIN + 1).unwrap().to_be_bytes();
     let hostile: [&[u8]; 5] = [b"GET / HTTP/1.1\r\n\r\n", &[0xff; 64], &oversized, &[0, 0, 0, 0], &metadata];
     for bytes in &hostile[..2] {
-        let mut stream =
-            tidelog_testkit::eventually_async("a connection", || TcpStream::connect(scene.password())).await;
+        let mut stream = eventually_async("a connection", || TcpStream::connect(scene.password())).await;
         stream.write_all(bytes).await.unwrap();
         let answer = rest(&mut stream).await;
         assert!(answer.is_empty() || answer[0] == TLS_ALERT, "{answer:?}");

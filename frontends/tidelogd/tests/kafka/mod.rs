@@ -336,8 +336,7 @@ async fn hostile_bytes_close_their_connection_only() {
         &[0, 0, 0, 0],
         &unknown_api,
     ] {
-        let mut stream =
-            tidelog_testkit::eventually_async("a connection", || TcpStream::connect(leader)).await;
+        let mut stream = eventually_async("a connection", || TcpStream::connect(leader)).await;
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
         let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await;

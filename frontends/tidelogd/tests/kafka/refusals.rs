@@ -131,8 +131,7 @@ async fn unfinished_requests_are_closed_when_others_need_their_memory() {
     let mut trickling = tokio::task::JoinSet::new();
     // Four of them have all that one principal may have.
     for _ in 0..5 {
-        let mut stream =
-            tidelog_testkit::eventually_async("a connection", || TcpStream::connect(leader)).await;
+        let mut stream = eventually_async("a connection", || TcpStream::connect(leader)).await;
         stream.write_i32(32 << 20).await.unwrap();
         trickling.spawn(async move {
             let mut pace = tokio::time::interval(Duration::from_millis(100));
