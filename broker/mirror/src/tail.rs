@@ -119,11 +119,15 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
     }
     let mut receipt = (kind == Kind::Diverged).then_some(Receipt::Saved);
     if kind == Kind::Promoted && prefix.is_empty() {
-        receipt = (destination.cluster_id == job.mirror()?.cluster_id).then_some(Receipt::Returned);
+        let is_source = destination.cluster_id == job.mirror()?.cluster_id;
         let link = catalogue.link(log.generation);
-        let is_source = destination.cluster_id == job.mirror()?.cluster_id
-            && link.is_some_and(|link| link.topic.0 == 0 || link.topic == destination.id);
-        let common_end = is_source.then_some(point);
+        let is_copied_topic = link.is_some_and(|link| link.topic.0 == 0 || link.topic == destination.id);
+        if is_source && !is_copied_topic && bounds.start < point {
+            JobError::TopicReplaced { below: point }.add_to(&mut result.outcome, &mut result.messages);
+        } else if is_source {
+            receipt = Some(Receipt::Returned);
+        }
+        let common_end = (is_source && is_copied_topic).then_some(point);
         groups::translate(job, &writer, common_end, first, result).boxed().await?;
     }
     let why = if marks.mode == LogMode::Writable {

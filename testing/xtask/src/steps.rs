@@ -129,7 +129,9 @@ pub(crate) fn features(workspace: &Workspace) -> Result<()> {
 /// because it chooses other options of the compiler for a package that has both uses.
 fn linked_only_by_tests(workspace: &Workspace, demo: &BTreeSet<String>) -> Result<Vec<String>> {
     let linked_by_demo = packages(workspace, "normal,no-proc-macro", &DEMO)?;
-    let linked_by_tests = packages(workspace, "normal,dev,no-proc-macro", &["--workspace"])?;
+    // Cargo builds our own macro as it builds those of others, also for its tests.
+    let linked_by_tests =
+        packages(workspace, "normal,dev,no-proc-macro", &["--workspace", "--exclude=tidelog-derive"])?;
     Ok(demo.difference(&linked_by_demo).filter(|line| linked_by_tests.contains(*line)).cloned().collect())
 }
 

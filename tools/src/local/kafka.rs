@@ -24,8 +24,9 @@ pub(crate) const PARTITIONER: &str =
 /// Lines for librdkafka, with which it leaves a machine that has stopped answering. By default it waits for a minute.
 ///
 /// The time is above the 2 s for which a node lets a request for stable offsets wait. The time to connect keeps its default: it
-/// includes TLS and the login, so a short one would lock distant clients out.
-pub(crate) const TIMEOUTS: &str = "# Leave a silent machine within seconds.\nsocket.timeout.ms=2500\n";
+/// includes TLS and the login, so a short one would lock distant clients out. librdkafka is not idempotent by default, so each
+/// timeout could store a batch twice.
+pub(crate) const TIMEOUTS: &str = "# Leave a silent machine within seconds, and store no retry twice.\nsocket.timeout.ms=2500\nenable.idempotence=true\n";
 
 /// The same for Java. Its time to connect covers only TCP, and doubles after each failure, up to the maximum.
 pub(crate) const JAVA_TIMEOUTS: &str = "# Leave a silent machine within seconds.\n\

@@ -142,6 +142,8 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
     assert_eq!(value("partitioner"), Some("murmur2_random"));
     // Regression: librdkafka waited for a minute after the machine of its leader went silent.
     assert_eq!(value("socket.timeout.ms"), Some("2500"));
+    // Regression: with that timeout and a quota, librdkafka 2.16.2 stored 2,000 records as 3,584.
+    assert_eq!(value("enable.idempotence"), Some("true"));
     assert!(std::fs::read(value("ssl.ca.location").unwrap()).unwrap().starts_with(b"-----BEGIN"));
     let mut stream = eventually("a connection", || TcpStream::connect(value("bootstrap.servers").unwrap()));
     // A request for the versions of all APIs, which needs no login.

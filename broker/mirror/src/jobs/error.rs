@@ -46,6 +46,11 @@ pub(crate) enum JobError {
          before the copy; all others have arrived, so decide whether the clients can do without them"
     )]
     TailRemoved { below: u64 },
+    #[error(
+        "E2583 the source has deleted this topic since it was copied, so only this cluster has the records below offset {below}; \
+         the tail has arrived: let the clients read those records here before they return"
+    )]
+    TopicReplaced { below: u64 },
     #[error(transparent)]
     Source(#[from] SourceError),
     #[error(transparent)]
@@ -79,6 +84,7 @@ impl JobError {
             | Self::Gone { .. }
             | Self::NoTail { .. }
             | Self::TailRemoved { .. }
+            | Self::TopicReplaced { .. }
             | Self::Destination { .. }
             | Self::GroupNotMoved { .. }
             | Self::Source(_)

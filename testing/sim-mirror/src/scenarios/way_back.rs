@@ -271,6 +271,19 @@ fn a_failback_stops_the_writes_waits_for_transactions_and_finds_later_channels()
     });
 }
 
+/// Regression: the failback said that the source had all records, although it had only the tail.
+#[test]
+fn a_failback_fails_if_the_source_has_deleted_the_topic() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.promote().await;
+        new.append(ORDERS, 2).await;
+        old.done(Request::DeleteChannel { name: "orders".to_owned(), generation: None }).await;
+
+        assert_ends(new.failback().await, JobOutcome::Failed, &["E2583"]);
+    });
+}
+
 /// Regression: a failback made each matching channel read-only and copied it, also that of another tenant.
 #[test]
 fn a_failback_leaves_a_channel_alone_that_is_older_than_the_mirror() {
