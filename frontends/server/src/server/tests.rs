@@ -273,9 +273,7 @@ async fn a_stop_reports_that_the_directory_stays_in_use() {
     super::start::released(&data_dir).await.unwrap();
     let _last_user = tidelog_engine::directory::lock::take(&OsStorage, &data_dir).unwrap();
 
-    tokio::time::pause();
     let error = server.stop().await.unwrap_err();
-    tokio::time::resume();
 
     assert!(matches!(error, ServerError::StillInUse { .. }), "{error}");
 }

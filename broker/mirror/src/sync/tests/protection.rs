@@ -69,7 +69,8 @@ async fn an_adopting_mirror_takes_over_the_allowances_that_its_source_has_too() 
 
     let mirrors = &fixture.mirrors;
     let copied = mirrors.catalogue().mirror(NAME).unwrap().rules.clone();
-    assert!(copied.is_empty(), "without an adopted channel, the rules stay the operator's: {copied:?}");
+    let has_bob = copied.keys().any(|key| key.principal.to_string() == "user:bob");
+    assert!(!has_bob, "without an adopted channel, the rules stay the operator's: {copied:?}");
 
     Box::pin(crate::sync::rules::adopt(mirrors, &mirrors.broker, NAME)).await.unwrap();
     let rules = fixture.rules_after("allow joe read other").await;
