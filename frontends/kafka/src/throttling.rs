@@ -49,6 +49,9 @@ const DRAINED_AFTER: Duration = Duration::from_millis(500);
 const BACKLOG_WAIT_MIN: Duration = Duration::from_millis(5);
 /// A backlog ends if no request waits for so long.
 const BACKLOG_GAP_MAX: Duration = Duration::from_secs(1);
+/// After so long a wait, a client may have given its request up. The timeout in the request does not tell: librdkafka sends
+/// `request.timeout.ms`, and gives up after `socket.timeout.ms`.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
 /// How long the node waits for a reset, and how often it looks. The next debt is being paid meanwhile.
 const RESET_WAIT: Duration = Duration::from_millis(20);
 const RESET_INTERVAL: Duration = Duration::from_millis(2);
@@ -136,7 +139,7 @@ impl Throttle {
                 self.backlog = Some((began, Instant::now()));
             }
             // After a short wait, the check would cost more time than the quota.
-            if waited >= RESET_WAIT && self.held >= client_timeout / 2 {
+            if waited >= RESET_WAIT && self.held >= PATIENCE_MIN.min(client_timeout / 2) {
                 begin_answer.await?;
                 check_connected(read).await?;
             }
@@ -313,6 +316,26 @@ mod tests {
         tokio::time::resume();
         assert!(matches!(waiting.await, Ok(Admission::Released)));
         assert!(of_tenant.now_or_never().is_none(), "each further connection would raise its rate");
+    }
+
+    /// Regression: librdkafka 2.16 with `socket.timeout.ms=2500` gave up requests that named a timeout of 30 s. The node still
+    /// appended them, so their repetitions used up the quota: 99 of 400 records arrived in 101 s.
+    #[tokio::test]
+    async fn a_request_is_left_to_a_client_that_has_gone_long_before_the_timeout_that_it_names() {
+        let node = TestNode::start().await;
+        let own = node.broker(LIMITS);
+        set_quota(&own, ANONYMOUS, Rates { produce: Some(1_000), consume: None }).await;
+        let meter = own.serve_as(Principal::Anonymous).access().meter();
+        let _debt = meter.admit_produce(None, 2_500).await;
+        let request = Request::Produce(ProduceRequest { acks: -1, timeout_ms: 30_000, ..Default::default() });
+        let frame = encode_request(9, 7, None, &request);
+        let mut read = FrameReader::new(&frame[4..], TIMEOUT_DEFAULT);
+        let mut throttle = Throttle::new(watch::Sender::new(false));
+
+        let admitted =
+            throttle.admit(&meter, &mut read, frame.len() - 4, async { Ok(()) }, Some(|| false)).await;
+
+        assert!(matches!(admitted, Err(End::Gone)));
     }
 
     /// Regression: the first request of a connection was dropped after a long wait for memory, also with `acks=0`.

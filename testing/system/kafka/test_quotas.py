@@ -57,6 +57,24 @@ def test_the_rate_is_within_a_tenth_of_the_quota(rates, library, case):
     assert rate == pytest.approx(case.rate, rel=0.1)
 
 
+def test_a_producer_with_our_short_timeouts_gets_most_of_its_quota(cluster):
+    """Regression: librdkafka 2.16 gave up each waiting request, and the repetitions used up its quota."""
+    rate = 100_000
+    cluster.start(nodes=1).create("orders")
+    cluster.run("quota", "set", "--client-id", "impatient", "--produce", rate)
+    settings = {"client.id": "impatient", "socket.timeout.ms": 2_500, "batch.size": 4 * rate, "linger.ms": 100}
+    values = [bytes(10_000)] * 400
+
+    began = time.monotonic()
+    send(cluster.kafka.producer(settings), values, topic="orders", partition=0)
+    share = sum(map(len, values)) / (time.monotonic() - began) / rate
+
+    print(f"{share:.0%} of the quota")
+    assert share > 0.7
+    with cluster.kafka.consumer("watcher") as watcher:
+        assert watcher.get_watermark_offsets(TopicPartition("orders", 0), SECONDS_MAX)[1] == len(values)
+
+
 def measure(cluster, name, line, case, seconds):
     topic = name if case.direction == "produce" else STORED
     arguments = [cluster.servers, case.direction, topic, name, case.connections, case.size, case.acks, seconds]
