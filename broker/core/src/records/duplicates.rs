@@ -14,6 +14,9 @@
 //! This replica has applied the duplicate, so it has applied the original too, whichever leader has proposed that. The read is
 //! an ordinary one, which decrypts and asks the archive. It has the permissions of the node, because a producer need not read.
 //!
+//! A batch that a mirror, a restore or a recovery has stored names no owner. So apply demands the same bytes from its retry, and
+//! refuses others. The node then compares the records too. This batch may be another principal's, so none of them may be missing.
+//!
 //! Not here: batches whose duplicates are recognized otherwise. Apply compares the hash of a request with an idempotency key,
 //! and the chain of a copy. A repeated batch of dead letters may differ, and its queue reads the stored one.
 
@@ -21,9 +24,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_engine::replica::RecordedBatch;
 use tidelog_engine::seeded;
 use tidelog_messages::protocol::Isolation;
-use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits, HEADER_BYTES};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits, HEADER_BYTES};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records;
 
@@ -47,8 +51,22 @@ struct Retry {
 }
 
 impl Records<'_> {
+    /// The final result of the plain `batch`, which apply has taken for a duplicate or has refused for its sequence.
+    pub(super) async fn judge_retry(
+        self,
+        log: LogId,
+        batch: Bytes,
+        applied: Result<Acknowledged, BrokerError>,
+        deadline: Deadline,
+    ) -> Result<Acknowledged, BrokerError> {
+        match applied {
+            Ok(found) => self.confirm_duplicate(log, batch, found, deadline).await.map(|()| found),
+            Err(refusal) => self.find_copy(log, batch, deadline).await?.ok_or(refusal),
+        }
+    }
+
     /// Checks that `log` has the records of the plain `batch` where apply has `found` its sequence numbers.
-    pub(super) async fn confirm_duplicate(
+    async fn confirm_duplicate(
         self,
         log: LogId,
         batch: Bytes,
@@ -59,13 +77,64 @@ impl Records<'_> {
             return Ok(());
         }
         let retry = Retry { log, batch, offsets: found.base_offset..found.last_offset.plus(1) };
-        let comparing = Box::pin(self.first_difference(&retry, deadline));
-        let compared = self.context.effects().by(deadline, comparing).await;
-        match compared.unwrap_or_else(|| Err(not_ready!("the stored batch"))) {
-            Ok(None) => Ok(()),
-            Ok(Some(offset)) => Err(BrokerError::OtherRecords { log, offset }),
-            Err(cause) => Err(BrokerError::RetryUnverified { log, cause: cause.to_string() }),
+        match self.in_turn(log, deadline, self.first_difference(&retry, deadline)).await? {
+            None => Ok(()),
+            Some(offset) => Err(BrokerError::OtherRecords { log, offset }),
         }
+    }
+
+    /// The acknowledgement of the plain `batch` that apply has refused, if a copy in `log` has all its keys and values.
+    async fn find_copy(
+        self,
+        log: LogId,
+        batch: Bytes,
+        deadline: Deadline,
+    ) -> Result<Option<Acknowledged>, BrokerError> {
+        // This fails for the batch of a transaction. No transaction continues a copy.
+        let Ok(plain) = Batch::parse_stored(batch.clone(), BatchLimits::CAP, false) else { return Ok(None) };
+        let known = self.context.attached()?.readers().copy_with_other_hash(log, self.context.owner, &plain);
+        let Some(RecordedBatch { base_offset, last_offset, chain, append_time, .. }) = known else {
+            return Ok(None);
+        };
+        let retry = Retry { log, batch, offsets: base_offset..last_offset.plus(1) };
+        let is_same = self.in_turn(log, deadline, self.has_all_records(retry, deadline)).await?;
+        Ok(is_same.then_some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate: true }))
+    }
+
+    /// Runs one of the few comparisons that may run at a time. After any failure, the client must retry.
+    async fn in_turn<T>(
+        self,
+        log: LogId,
+        deadline: Deadline,
+        comparison: impl Future<Output = Result<T, BrokerError>>,
+    ) -> Result<T, BrokerError> {
+        let comparing = Box::pin(async {
+            let turn = self.context.turn(&self.shared.comparisons, deadline).await;
+            let _turn = turn.ok_or_else(|| not_ready!("the comparison of retries"))?;
+            comparison.await
+        });
+        let compared = self.context.effects().by(deadline, comparing).await;
+        let compared = compared.unwrap_or_else(|| Err(not_ready!("the stored batch")));
+        compared.map_err(|cause| BrokerError::RetryUnverified { log, cause: cause.to_string() })
+    }
+
+    /// Whether one stored batch has each record of `retry`.
+    async fn has_all_records(self, retry: Retry, deadline: Deadline) -> Result<bool, BrokerError> {
+        let Range { start, end } = retry.offsets;
+        let fetched = match self.read_stored(retry.log, start).await {
+            Err(BrokerError::OffsetOutOfRange { .. }) => return Ok(false),
+            fetched => fetched?,
+        };
+        if fetched.next_offset <= start {
+            return Err(not_ready!("offset {start}"));
+        }
+        let is_whole = |stored: &Bytes| {
+            let count =
+                BatchHeader::parse(stored).ok().and_then(|header| u64::try_from(header.record_count).ok());
+            range_of(stored) == Some((start, end)) && count == Some(end.get() - start.get())
+        };
+        let Some(stored) = fetched.batches.into_iter().find(is_whole) else { return Ok(false) };
+        Ok(self.compare_on_thread(retry, stored, deadline).await?.is_none())
     }
 
     /// The offset of the first stored record that differs from its record in `retry`.
@@ -74,8 +143,6 @@ impl Records<'_> {
         retry: &Retry,
         deadline: Deadline,
     ) -> Result<Option<Offset>, BrokerError> {
-        let turn = self.context.turn(&self.shared.comparisons, deadline).await;
-        let _turn = turn.ok_or_else(|| not_ready!("the comparison of retries"))?;
         let mut next = retry.offsets.start;
         while next < retry.offsets.end {
             let fetched = match self.read_stored(retry.log, next).await {

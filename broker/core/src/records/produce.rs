@@ -141,26 +141,28 @@ impl Records<'_> {
             None => Vec::new(),
         };
         let (mut outcomes, took) = (outcomes.into_iter(), effects.now().saturating_sub(at));
-        let mut duplicates = Vec::new();
+        let mut retries = Vec::new();
         let result = |(place, batch)| match batch {
             Ok(proposed) => {
                 let result = self.counted(&proposed, outcomes.next().flatten()?, took);
-                if let Ok(found @ Acknowledged { duplicate: true, .. }) = result {
-                    duplicates.push((place, proposed, found));
+                if let Ok(Acknowledged { duplicate: true, .. })
+                | Err(BrokerError::OutOfOrderSequence { .. }) = result
+                {
+                    retries.push((place, proposed, result.clone()));
                 }
                 Some(result)
             }
             Err(error) => Some(Err(error)),
         };
         let mut results: Vec<_> = batches.into_iter().enumerate().map(result).collect();
-        for (place, Proposed { log, plain, .. }, found) in duplicates {
-            let confirmed = match plain {
-                Some(batch) => Box::pin(self.confirm_duplicate(log, batch, found, deadline)).await,
-                None => Ok(()),
+        for (place, Proposed { log, plain, .. }, applied) in retries {
+            let judged = match plain {
+                Some(batch) => Box::pin(self.judge_retry(log, batch, applied, deadline)).await,
+                None => applied,
             };
-            self.context.counts().append_duplicates.inc_by(u64::from(confirmed.is_ok()));
+            self.context.counts().append_duplicates.inc_by(u64::from(judged.is_ok()));
             if let Some(result) = results.get_mut(place) {
-                *result = Some(confirmed.map(|()| found));
+                *result = Some(judged);
             }
         }
         results

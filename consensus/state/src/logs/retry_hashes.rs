@@ -39,6 +39,17 @@ fn hash(batch: &[u8], seed: u64) -> u64 {
 }
 
 impl LogReaders {
+    /// The copied or recovered batch that has the sequence numbers of `plain`, but another hash. Apply has refused `plain` for
+    /// that, although only its times or its compression may differ.
+    #[must_use]
+    pub fn copy_with_other_hash(&self, log: LogId, owner: Owner, plain: &Batch) -> Option<RecordedBatch> {
+        let stamp = ProducerStamp::of(plain)?;
+        let producers = self.producers(log)?;
+        let SequenceCheck::Duplicate(known) = producers.check(Some(owner), &stamp) else { return None };
+        let is_same = producers.equals_salvaged(stamp.id, known.base_offset, plain)?;
+        (!is_same).then_some(known)
+    }
+
     /// The batch that apply would confirm as a duplicate of the `plain` one, because the log has the hash of the same records. A
     /// batch of a transaction also names that, and the group of the log.
     #[must_use]

@@ -20,6 +20,39 @@ pub(super) fn batch(keys: &[&str], producer: Option<ProducerStamp>) -> Bytes {
     builder.build(producer).unwrap().into_bytes()
 }
 
+/// Regression: sarama builds a batch anew for each attempt. After a cut-over, such a retry got an error that ends a producer.
+#[test]
+fn the_retry_of_a_copied_batch_may_have_other_times_and_another_codec() {
+    World::small(Product::Tidelog).play(async |World { old, new, .. }| {
+        old.create("orders", 1, &[]).await;
+        let Answer::Producer { id, epoch } = old.done(Request::InitProducer).await else { panic!() };
+        let send = async |cluster, keys: [&[u8]; 2], codec, time: i64| {
+            let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
+            for (key, time) in keys.into_iter().zip([time, 2 * time]) {
+                assert_eq!(
+                    builder.push(TimestampMs(time), Some(key), Some(b"value"), &[]),
+                    Ok(Pushed::Taken)
+                );
+            }
+            let batch = builder.build(Some(ProducerStamp { id, epoch, first_sequence: 0 })).unwrap();
+            let stored = Connections::default().send(cluster, ORDERS, None, batch.into_bytes()).await;
+            stored.ok().map(|stored| (stored.base_offset, stored.duplicate))
+        };
+        assert_eq!(send(old, [b"a", b"b"], Codec::None, 1).await, Some((Offset(0), false)));
+        new.follow("orders").await;
+        new.catch_up(ORDERS).await;
+        new.promote().await;
+
+        assert_eq!(send(new, [b"a", b"b"], Codec::None, 2).await, Some((Offset(0), true)));
+        assert_eq!(send(new, [b"a", b"b"], Codec::Gzip, 3).await, Some((Offset(0), true)));
+        assert_eq!(send(new, [b"a", b"c"], Codec::None, 2).await, None);
+
+        // The batch may be another principal's, so a removed record does not count as equal.
+        new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(1) }).await;
+        assert_eq!(send(new, [b"c", b"b"], Codec::None, 2).await, None);
+    });
+}
+
 /// Regression: a copy learned producers only from batches with all of their records. If the source had compacted a batch
 /// first, its retry was stored again, and its old values replaced newer ones.
 #[test]
