@@ -1,4 +1,4 @@
-//! Runs the parts of `verify` and `copy-tail` on this node.
+//! Runs the parts of `verify`, `copy-tail` and `failback` on this node.
 //!
 //! 1. The first request for a job starts a task, unless too many run, or another one has the same log.
 //! 2. Each request waits a moment for the result.
@@ -8,6 +8,7 @@
 //! Not here: the loop that asks (`tidelog_operations::mirror`).
 
 mod error;
+mod found;
 pub(crate) mod positions;
 pub(crate) mod reader;
 pub(crate) mod sides;
@@ -28,6 +29,7 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::{Mirrors, tail, verify};
 pub(crate) use error::JobError;
+pub(crate) use found::Found;
 use sides::Remote;
 
 /// Longest wait of a request for the result.
@@ -125,7 +127,10 @@ pub(crate) async fn answer(
 const fn log_of(work: &MirrorWork) -> Option<LogId> {
     match work {
         MirrorWork::VerifyLog(log) | MirrorWork::CopyTail(log, _) => Some(*log),
-        MirrorWork::Channels | MirrorWork::VerifyRest | MirrorWork::PrepareTail(_) => None,
+        MirrorWork::Channels
+        | MirrorWork::VerifyRest
+        | MirrorWork::PrepareTail(_)
+        | MirrorWork::CheckFailback => None,
     }
 }
 
@@ -135,7 +140,10 @@ fn start(mirrors: &Arc<Mirrors>, key: &Key) -> Result<()> {
     let mirror = catalogue.mirror(name).ok_or_else(|| JobError::Gone { what: format!("mirror `{name}`") })?;
     let to = match &job.work {
         MirrorWork::PrepareTail(destination) | MirrorWork::CopyTail(_, destination) => &destination.to,
-        MirrorWork::Channels | MirrorWork::VerifyLog(_) | MirrorWork::VerifyRest => name,
+        MirrorWork::Channels
+        | MirrorWork::VerifyLog(_)
+        | MirrorWork::VerifyRest
+        | MirrorWork::CheckFailback => name,
     };
     let mut table = mirrors.jobs.table();
     let running = table.iter().filter(|(_, entry)| entry.finished.borrow().is_none());
@@ -205,6 +213,9 @@ impl Job<'_> {
                 return Ok(listed(catalogue.linked(&self.run.name).map(|(channel, _)| channel)));
             }
             MirrorWork::VerifyRest => return Ok(JobProgress::Checks(verify::rest(self).boxed().await)),
+            MirrorWork::CheckFailback => {
+                return Ok(JobProgress::Checks(tail::failback::check(self).boxed().await?));
+            }
             MirrorWork::PrepareTail(to) => {
                 return Ok(listed(tail::prepare(self, &to.prefix).boxed().await?.iter()));
             }

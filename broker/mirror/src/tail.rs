@@ -7,9 +7,10 @@
 //! | halted, or read-only and not adopted; only with a prefix | the records that the mirror's source lacks at their offsets |
 //!
 //! A record keeps its partition, order, time, key, value and headers. `records` reads the tail, `writer` writes each
-//! record once, and `groups` translates offsets. `receipts` tells what a run has done.
+//! record once, and `groups` translates offsets. `receipts` tells what a run has done. `failback` checks that the clients can return.
 //! This is the only part of the mirror that writes to another cluster.
 
+pub(crate) mod failback;
 mod groups;
 pub(crate) mod receipts;
 mod records;
@@ -114,8 +115,18 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
     written?;
     result.end = Offset(bounds.stable);
     if writer.progress.missed_to > 0 {
-        JobError::TailRemoved { below: writer.progress.missed_to }
-            .add_to(&mut result.outcome, &mut result.messages);
+        let is_compacted =
+            catalogue.settings(channel).compacts() || sides::compacted_to(job.mirrors, log) > 0;
+        let below = writer.progress.missed_to;
+        // Kafka Streams deletes each record of a repartition topic that it has processed. In a compacted topic, a missing record
+        // would leave an old value in effect.
+        if prefix.is_empty() && !is_compacted && groups::have_read(job, log, below).boxed().await? {
+            result
+                .messages
+                .push(format!("the offsets below {below} were removed here, and each group had read them"));
+        } else {
+            JobError::TailRemoved { below }.add_to(&mut result.outcome, &mut result.messages);
+        }
     }
     let mut receipt = (kind == Kind::Diverged).then_some(Receipt::Saved);
     if kind == Kind::Promoted && prefix.is_empty() {

@@ -51,6 +51,15 @@ pub(crate) enum JobError {
          the tail has arrived: let the clients read those records here before they return"
     )]
     TopicReplaced { below: u64 },
+    #[error(
+        "E2584 group `{group}` {what} here, so its offsets may still change: stop its clients, and repeat the command"
+    )]
+    GroupActive { group: String, what: &'static str },
+    #[error(
+        "E2585 the source allows {principal} to {operation} `{name}`, and this cluster {here}: withdraw that at the source or allow \
+         it here, and repeat the command"
+    )]
+    Revived { principal: String, operation: &'static str, name: String, here: String },
     #[error(transparent)]
     Source(#[from] SourceError),
     #[error(transparent)]
@@ -78,8 +87,13 @@ impl JobError {
     /// Makes this error a part of a result.
     pub(crate) fn add_to(&self, outcome: &mut JobOutcome, messages: &mut Vec<String>) {
         let own = match self {
-            Self::Differs { .. } | Self::OtherState { .. } | Self::Unprotected(_) => JobOutcome::Different,
-            Self::Behind { .. } | Self::TailOpen { .. } | Self::BehindPromotion { .. } => JobOutcome::Behind,
+            Self::Differs { .. } | Self::OtherState { .. } | Self::Revived { .. } | Self::Unprotected(_) => {
+                JobOutcome::Different
+            }
+            Self::Behind { .. }
+            | Self::TailOpen { .. }
+            | Self::BehindPromotion { .. }
+            | Self::GroupActive { .. } => JobOutcome::Behind,
             Self::Unreadable { .. }
             | Self::Gone { .. }
             | Self::NoTail { .. }

@@ -26,7 +26,7 @@ pub(crate) type Commits = BTreeMap<LogId, Vec<GroupCommit>>;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupCommit {
     offset: i64,
-    group: String,
+    pub(super) group: String,
     is_share: bool,
     metadata: String,
 }
@@ -76,7 +76,15 @@ pub(super) async fn translate(
     Ok(())
 }
 
-async fn all_commits(job: Job<'_>) -> Result<Commits> {
+/// Whether `log` has groups, and each has committed `offset` or a later one.
+pub(super) async fn have_read(job: Job<'_>, log: LogId, offset: u64) -> Result<bool> {
+    let commits = job.run.commits.get_or_try_init(|| all_commits(job)).await?;
+    // The first unfinished record of a queue rises with the log start, so it does not show what was read.
+    let has_read = |commit: &GroupCommit| !commit.is_share && commit.offset >= offset.cast_signed();
+    Ok(commits.get(&log).is_some_and(|of_log| of_log.iter().all(has_read)))
+}
+
+pub(super) async fn all_commits(job: Job<'_>) -> Result<Commits> {
     let (catalogue, mut commits) = (job.mirrors.catalogue(), Commits::new());
     let mut groups = Vec::from_iter(catalogue.share_groups().iter().map(|(name, _)| (name.to_owned(), true)));
     groups.extend(own_consumer_groups(job).await?.into_iter().map(|name| (name, false)));

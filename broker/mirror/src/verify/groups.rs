@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::ids::LogId;
 
-use super::rest::Found;
 use crate::jobs::positions::{Position, own_consumer_groups, own_positions, positions};
-use crate::jobs::{Job, JobError, Result};
+use crate::jobs::{Found, Job, JobError, Result};
 use crate::source::{Bound, Client, SourceError, TopicPartition, printable};
 
 /// What the earlier looks have found, by group and log.

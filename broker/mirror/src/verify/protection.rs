@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_messages::protocol::typed::{self, KeyProgress};
 use tidelog_state::machine::Catalogue;
 
 use super::acls::Copies;
-use super::rest::Found;
-use crate::jobs::{Job, JobError, Result};
+use crate::jobs::sides::not_ready;
+use crate::jobs::{Found, Job, JobError, Result};
 use crate::protection;
 use crate::source::SourceError;
 use crate::sync::rules::is_tidelog;
@@ -21,11 +22,35 @@ pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
             Some(missing) => {
                 found.compared += 2;
                 found.problems.extend(missing.into_iter().map(JobError::Unprotected));
+                found.remarks.extend(Box::pin(plain_copies(job)).await?);
             }
             None => found.remarks.push(protection::UNTOLD.to_string()),
         }
     }
     if mirror.spec.acls { Box::pin(surplus(job, found)).await } else { Ok(()) }
+}
+
+/// Names the copies that are older than the encryption of this cluster. The source may have these records plain too.
+async fn plain_copies(job: Job<'_>) -> Result<Vec<String>> {
+    let catalogue = job.mirrors.catalogue();
+    if catalogue.master_key().is_none() {
+        return Ok(Vec::new());
+    }
+    let KeyProgress::Done(status) = job.mirrors.broker.ask(typed::key_status(false)).await? else {
+        return Err(not_ready("the status of the keys"));
+    };
+    let copies = mirrored(&catalogue, &job.run.name);
+    let mut plain = status.plain_channels;
+    // A new log has no end of its plain records until it has reported.
+    plain.retain(|channel| {
+        copies.contains(&channel.name) && channel.partitions.iter().any(|one| one.end.is_some())
+    });
+    let remark = |name| {
+        format!(
+            "`{name}` has unencrypted copies from before `tidelog keys enable`: `tidelog mirror recopy --topics` replaces them"
+        )
+    };
+    Ok(plain.into_iter().map(|channel| remark(channel.name)).collect())
 }
 
 async fn surplus(job: Job<'_>, found: &mut Found) -> Result<()> {

@@ -7,27 +7,19 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use tidelog_messages::protocol::{JobOutcome, MIRROR_PROBLEMS_MAX, MirrorCheck, MirrorState};
+use tidelog_messages::protocol::{MirrorCheck, MirrorState};
 use tidelog_state::channels::settings::{Setting, Support};
 use tidelog_wire::lengths::wide;
 
 use super::{acls, groups, protection};
 use crate::jobs::sides::PATIENCE;
-use crate::jobs::{Job, JobError, Result};
+use crate::jobs::{Found, Job, JobError, Result};
 use crate::source::{Client, SourceError, printable};
 use crate::sync::rules::is_tidelog;
 
 /// These settings have an effect, but belong to each cluster.
 const OWN_SETTINGS: [Setting; 3] =
     [Setting::LocalRetentionBytes, Setting::LocalRetentionMs, Setting::ReadOnly];
-
-/// What one look at both sides has found.
-#[derive(Default)]
-pub(super) struct Found {
-    pub(super) compared: u64,
-    pub(super) problems: Vec<JobError>,
-    pub(super) remarks: Vec<String>,
-}
 
 enum Subject {
     Topics,
@@ -55,7 +47,7 @@ pub(crate) async fn rest(job: Job<'_>) -> Vec<MirrorCheck> {
 
 async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> MirrorCheck {
     let (effects, mut deadline) = (job.mirrors.effects(), None);
-    let Found { compared, problems, remarks } = loop {
+    loop {
         let (mut found, began) = (Found::default(), effects.now());
         let mut may_pass = job.mirror().is_ok_and(|mirror| mirror.state == MirrorState::Following);
         match look(job, &mut subject, &mut found).boxed().await {
@@ -75,14 +67,10 @@ async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> Mirror
             || !may_pass
             || began >= *deadline.get_or_insert(effects.now() + PATIENCE)
         {
-            break found;
+            return found.into_check(name);
         }
         effects.sleep(Duration::from_secs(1)).await;
-    };
-    let (mut outcome, mut messages) = (JobOutcome::Ok, Vec::new());
-    problems.iter().for_each(|problem| problem.add_to(&mut outcome, &mut messages));
-    messages.extend(remarks.into_iter().take(MIRROR_PROBLEMS_MAX));
-    MirrorCheck { subject: name.to_owned(), outcome, compared, messages }
+    }
 }
 
 async fn look(job: Job<'_>, subject: &mut Subject, found: &mut Found) -> Result<()> {

@@ -40,7 +40,7 @@ pub struct JobReport {
     pub topics: Vec<String>,
     /// Their partitions, in order.
     pub partitions: Vec<PartitionResult>,
-    /// What `verify` has compared besides records.
+    /// What `verify` or `failback` has checked besides records.
     pub checks: Vec<MirrorCheck>,
 }
 
@@ -75,9 +75,7 @@ pub async fn verify(
     let command = Command { client, name, run, progress };
     // This fails early if the source is unusable.
     command.finish(MirrorWork::Channels, None).await?;
-    let JobProgress::Checks(checks) = command.finish(MirrorWork::VerifyRest, None).await? else {
-        return Err(OperationError::NoResult);
-    };
+    let checks = command.checks(MirrorWork::VerifyRest).await?;
     // A new list, because the checks may have waited for further channels.
     let command = Command { run: !run, ..command };
     let channels = command.list(MirrorWork::Channels).await?;
@@ -102,10 +100,11 @@ pub async fn copy_tail(
 }
 
 /// Returns the promoted channels to the mirror's source: makes them read-only, and copies their tails and group offsets.
-/// Waits up to `wait` for open transactions. A repetition continues. `run` is a random number. `progress` counts partitions.
+/// Waits up to `wait` for open transactions and active groups. A repetition continues. `run` is a random number. `progress` counts partitions.
 ///
-/// It succeeds only after two complete passes over the same logs. The first one shows that all transactions have ended, so
-/// the second one has their offsets. It also finds a channel that a client has created meanwhile.
+/// It succeeds only after two complete passes over the same logs. The first one shows that all transactions have ended. Then
+/// a node checks that the groups have stopped, and compares the permissions. So the second pass has the last offsets. It also
+/// finds a channel that a client has created meanwhile.
 ///
 /// # Errors
 /// As [`copy_tail`]. No channel becomes read-only before the source has answered, and provided its topic.
@@ -121,7 +120,7 @@ pub async fn failback(
     let read_only = [(Setting::ReadOnly.name().to_owned(), true.to_string())];
     let mut command = Command { client, name, run, progress };
     let mut fenced = Channels::new();
-    let mut complete = None;
+    let mut checked: Option<(Channels, Vec<MirrorCheck>)> = None;
     loop {
         let channels = command.list(MirrorWork::PrepareTail(to.clone())).await?;
         for (channel, _) in channels.difference(&fenced) {
@@ -130,18 +129,18 @@ pub async fn failback(
         fenced.clone_from(&channels);
         let mut report =
             command.for_each_log(&channels, &|log| MirrorWork::CopyTail(log, to.clone())).await?;
-        let is_late = client.now() >= deadline;
+
+        let before = checked.take();
+        if report.outcome() == JobOutcome::Ok {
+            report.checks = match before {
+                Some((same, checks)) if same == channels => return Ok(JobReport { checks, ..report }),
+                Some(_) if client.now() >= deadline => vec![channels_change(&channels)],
+                Some(_) | None => command.checks(MirrorWork::CheckFailback).await?,
+            };
+        }
         match report.outcome() {
-            JobOutcome::Ok if complete.as_ref() == Some(&channels) => return Ok(report),
-            JobOutcome::Ok if complete.is_some() && is_late => {
-                report.checks.push(channels_change(&channels));
-                return Ok(report);
-            }
-            JobOutcome::Ok => complete = Some(channels),
-            JobOutcome::Behind if !is_late => {
-                complete = None;
-                client.sleep(PASS_PAUSE).await;
-            }
+            JobOutcome::Ok => checked = Some((channels, report.checks)),
+            JobOutcome::Behind if client.now() < deadline => client.sleep(PASS_PAUSE).await,
             JobOutcome::Behind | JobOutcome::Failed | JobOutcome::Different => return Ok(report),
         }
         command.run = command.run.wrapping_add(1);
@@ -171,6 +170,13 @@ impl Command<'_> {
             return Err(OperationError::NoResult);
         };
         Ok(Channels::from_iter(channels))
+    }
+
+    async fn checks(self, work: MirrorWork) -> Result<Vec<MirrorCheck>> {
+        let JobProgress::Checks(checks) = self.finish(work, None).await? else {
+            return Err(OperationError::NoResult);
+        };
+        Ok(checks)
     }
 
     async fn for_each_log(

@@ -1,4 +1,4 @@
-//! The parts of `mirror verify` and `mirror copy-tail` that one node does.
+//! The parts of `mirror verify`, `copy-tail` and `failback` that one node does.
 //!
 //! A job may take hours, and a request must not. So the first request starts the job, and each equal one waits a moment
 //! for its result. The node drops a job for which nobody asks any more. Each job can begin again on another node.
@@ -30,6 +30,8 @@ pub enum MirrorWork {
     PrepareTail(TailDestination),
     /// Produces the tail of a log, and translates the offsets of its groups.
     CopyTail(LogId, TailDestination),
+    /// Checks that the clients of the promoted channels can return to the source. Takes 10 s.
+    CheckFailback,
 }
 
 /// Where `copy-tail` writes.

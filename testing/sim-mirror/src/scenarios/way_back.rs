@@ -1,11 +1,13 @@
 //! Where adoption, `copy-tail`, `recopy` and the watch meet.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_messages::access::{Acl, Effect, Operation};
 use tidelog_messages::protocol::{
-    CopyState, JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request,
+    AccessRequest, CopyState, JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request,
 };
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, Halt, LogsCommand};
@@ -225,6 +227,24 @@ fn a_repeated_copy_fails_if_records_were_removed_between_the_runs() {
     });
 }
 
+/// Regression: Kafka Streams 4.4 trims its repartition topics behind its commits, so each failback of such an application failed.
+#[test]
+fn removed_records_of_the_tail_are_no_loss_once_each_group_has_read_them() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.promote().await;
+        new.append(ORDERS, 5).await;
+        new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(6) }).await;
+        commit(new, ORDERS, 5).await;
+        assert_ends(new.failback().await, JobOutcome::Failed, &["E2528"]);
+
+        commit(new, ORDERS, 7).await;
+
+        assert_ends(new.failback().await, JobOutcome::Ok, &["below 6 were removed here"]);
+        assert_eq!((old.read(ORDERS).await.end, offsets(old).await), (5, vec![4]));
+    });
+}
+
 /// Regression: only channels with a link got the offsets of their groups.
 #[test]
 fn groups_return_in_a_newer_channel_too_and_a_repetition_does_not_move_them() {
@@ -291,10 +311,68 @@ fn a_failback_leaves_a_channel_alone_that_is_older_than_the_mirror() {
         new.create("organs", 1, &[]).await;
         mirror_orders(old, new).await;
         new.promote().await;
+        new.create("invoices", 1, &[]).await;
 
-        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+        assert_ends(new.failback().await, JobOutcome::Ok, &["`organs` stays here", "`invoices` stays here"]);
 
         write(new, ("organs", 0), "still writable", None).await;
+    });
+}
+
+/// Regression: the failback succeeded, and the consumer did its later work again at the source.
+#[test]
+fn a_failback_waits_for_a_consumer_that_still_commits() {
+    World::small(Product::Kafka).play(async |World { old, new, time, .. }| {
+        mirror_orders(old, new).await;
+        new.promote().await;
+        new.append(ORDERS, 20).await;
+        let consume = async |offsets: Range<u64>| {
+            for offset in offsets {
+                commit(new, ORDERS, offset).await;
+                time.pass(5_000).await;
+            }
+        };
+        assert_ends(
+            join(new.failback(), consume(1..10)).await.0,
+            JobOutcome::Behind,
+            &["E2584", "`billing`"],
+        );
+
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+        assert_eq!(offsets(old).await, [9]);
+    });
+}
+
+/// Regression: a contractor who had lost a permission here could read the returned records at the source.
+#[test]
+fn a_failback_fails_while_the_source_allows_what_was_withdrawn_or_denied_here() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        let reads = |user: &str| {
+            Acl::allow(user.parse().unwrap(), "channel:or*".parse().unwrap(), [Operation::Read].into())
+        };
+        let denial = Acl { effect: Effect::Deny, ..reads("user:intern") };
+        let allow =
+            async |cluster: &Cluster, acl| cluster.done(Request::Access(AccessRequest::Allow(acl))).await;
+        allow(old, reads("user:contractor")).await;
+        allow(old, reads("user:intern")).await;
+        mirror_orders(old, new).await;
+        new.promote().await;
+        allow(old, reads("user:later")).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+
+        let withdrawal = Request::Access(AccessRequest::Withdraw(reads("user:contractor")));
+        new.done(withdrawal.clone()).await;
+        assert_ends(
+            new.failback().await,
+            JobOutcome::Different,
+            &["E2585", "User:contractor to read `orders`"],
+        );
+        old.done(withdrawal).await;
+
+        allow(new, denial.clone()).await;
+        assert_ends(new.failback().await, JobOutcome::Different, &["E2585", "denial for user:intern"]);
+        allow(old, denial).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
     });
 }
 

@@ -25,7 +25,7 @@ use tidelog_wire::ids::{ChannelUuid, LogId};
 
 use super::as_kafka::Fetching;
 use super::kafka_log::placed;
-use super::{Product, READER, USER, without_size};
+use super::{Product, USER, without_size};
 use crate::cluster::{Cluster, Server};
 use crate::contents::batches_of;
 use crate::journal::Seen;
@@ -91,7 +91,7 @@ impl Listener {
             self.spoil_all(fetched);
         }
         if let Response::DescribeAcls(rules) = &mut response {
-            keep_rules_of_reader(rules);
+            hide_rules_of_mirrors(rules);
         }
         Some(response)
     }
@@ -167,10 +167,10 @@ impl Listener {
 }
 
 /// Hides the rules of the user of mirrors. Faults change those in one cluster, and no copy may carry that to the other one.
-fn keep_rules_of_reader(rules: &mut DescribeAclsResponse) {
-    let reader = format!("User:{READER}");
+fn hide_rules_of_mirrors(rules: &mut DescribeAclsResponse) {
+    let hidden = format!("User:{USER}");
     for resource in &mut rules.resources {
-        resource.acls.retain(|acl| acl.principal == reader);
+        resource.acls.retain(|acl| acl.principal != hidden);
     }
     rules.resources.retain(|resource| !resource.acls.is_empty());
 }

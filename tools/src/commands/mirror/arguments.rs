@@ -60,11 +60,12 @@ pub(crate) enum Mirror {
     /// Goes back to the source: makes the promoted channels read-only, and copies their new records and group offsets.
     ///
     /// First stop the clients of this cluster. A repetition continues the command, and writes no record twice.
-    /// Exits with 3 if a transaction is still open after the time of --wait.
+    /// Exits with 3 if a transaction is still open or a group is still active after the time of --wait.
+    /// Exits with 1 if the source allows what you have withdrawn here.
     Failback {
         /// Name of the mirror.
         name: String,
-        /// How long to wait for open transactions.
+        /// How long to wait for open transactions and active groups.
         #[arg(long, value_name = "SECONDS", default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=86_400))]
         wait: u64,
     },

@@ -289,7 +289,10 @@ pub(super) fn job(report: &JobReport, ok: &str, verdict: &str) -> String {
         lines.extend(one.result.messages.iter().map(line));
     }
     for check in &report.checks {
-        lines.push(format!("{}: {} ({} compared)", check.subject, word(check.outcome), check.compared));
+        lines.push(match (check.outcome, check.compared) {
+            (JobOutcome::Ok, 0) => format!("{}: nothing compared", check.subject),
+            (outcome, compared) => format!("{}: {} ({compared} compared)", check.subject, json_name(outcome)),
+        });
         lines.extend(check.messages.iter().map(|message| format!("  {}", printable(message))));
     }
     let commits = report.partitions.iter().map(|one| one.result.groups).fold(0, u64::saturating_add);

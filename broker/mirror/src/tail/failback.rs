@@ -1,0 +1,159 @@
+//! Read-only channels and copied tails do not prove that the clients can return to the source. `failback` also checks this:
+//!
+//! | subject | the problem | the rule |
+//! |---|---|---|
+//! | groups | a consumer commits offsets after they were copied, and repeats that work at the source | no offset changes for [`QUIET`], and no group has members at its end |
+//! | permissions | a permission that was withdrawn here works again at the source | the source allows nothing that this cluster has withdrawn or denied |
+//! | channels | the operator takes the returned channels for all | the report names those that stay |
+//!
+//! Not here: the order of the steps (`tidelog_operations::mirror`).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidelog_messages::protocol::{MirrorCheck, typed};
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::LogId;
+use tidelog_wire::lengths::wide;
+
+use super::groups::{Commits, GroupCommit, all_commits};
+use crate::jobs::sides::retried;
+use crate::jobs::{Found, Job, JobError, Result};
+use crate::source::printable;
+use crate::sync::rules::is_tidelog;
+use crate::verify::acls::Copies;
+
+/// Twice the interval in which Kafka's consumers commit by default.
+const QUIET: Duration = Duration::from_secs(10);
+
+pub(crate) async fn check(job: Job<'_>) -> Result<Vec<MirrorCheck>> {
+    let before = all_commits(job).await?;
+    job.mirrors.effects().sleep(QUIET).await;
+    let catalogue = job.mirrors.current_catalogue().await?;
+    let after = all_commits(job).await?;
+
+    let names = group_names(after.values().flatten());
+    let mut groups = Found { compared: wide(names.len()), ..Found::default() };
+    let active = [
+        (consumer_groups_with_members(job, &catalogue).await?, "has members"),
+        (share_groups_with_workers(job, &catalogue).await?, "has workers"),
+        (moved_groups(&before, &after), "has committed an offset in the last 10 s"),
+    ];
+    for (names, what) in active {
+        let problems = names.iter().map(|name| JobError::GroupActive { group: printable(name), what });
+        groups.problems.extend(problems);
+    }
+    Ok(vec![
+        channels(job, &catalogue)?.into_check("channels"),
+        groups.into_check("groups"),
+        permissions(job, &catalogue, &names).await?.into_check("permissions"),
+    ])
+}
+
+fn returns(job: Job<'_>, catalogue: &Catalogue, channel: &Channel) -> bool {
+    super::kind(catalogue, &job.run.name, channel, "").is_some()
+}
+
+fn log_returns(job: Job<'_>, catalogue: &Catalogue, log: LogId) -> bool {
+    catalogue.channel_of(log.generation).is_some_and(|channel| returns(job, catalogue, channel))
+}
+
+fn group_names<'a>(commits: impl Iterator<Item = &'a GroupCommit>) -> BTreeSet<String> {
+    commits.map(|commit| commit.group.clone()).collect()
+}
+
+/// The groups that have a commit in `after` which they did not have `before`.
+fn moved_groups(before: &Commits, after: &Commits) -> BTreeSet<String> {
+    let new_commits = after.iter().flat_map(|(log, commits)| {
+        let earlier = before.get(log).map(Vec::as_slice).unwrap_or_default();
+        commits.iter().filter(|commit| earlier.binary_search(commit).is_err())
+    });
+    group_names(new_commits)
+}
+
+/// Only those with an offset or a member in a returning channel.
+async fn consumer_groups_with_members(job: Job<'_>, catalogue: &Catalogue) -> Result<BTreeSet<String>> {
+    let broker = &job.mirrors.broker;
+    let mut names = BTreeSet::new();
+    for stored_by in Vec::from_iter(catalogue.data_groups()) {
+        let mut listed = broker.ask(typed::consumer_groups(stored_by)).await?;
+        listed.retain(|group| group.members > 0);
+        for group in listed {
+            let Some(info) = broker.ask(typed::consumer_group(&group.name)).await? else { continue };
+            if info.partitions.iter().any(|partition| log_returns(job, catalogue, partition.log)) {
+                names.insert(group.name);
+            }
+        }
+    }
+    Ok(names)
+}
+
+/// Native workers are no members, so a locked record counts too.
+async fn share_groups_with_workers(job: Job<'_>, catalogue: &Catalogue) -> Result<BTreeSet<String>> {
+    let mut names = Vec::from_iter(catalogue.share_groups().iter().map(|(name, _)| name.to_owned()));
+    let mut active = BTreeSet::new();
+    while let Some(name) = names.pop() {
+        let Some(mut info) = job.mirrors.broker.ask(typed::share_group(&name)).await? else { continue };
+        info.queues.retain(|queue| log_returns(job, catalogue, queue.log));
+        if info.queues.iter().any(|queue| queue.locked > 0 || !info.members.is_empty()) {
+            active.insert(name);
+        }
+    }
+    Ok(active)
+}
+
+/// Names each writable channel that stays, if it may belong to the applications that return.
+fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Found> {
+    let spec = job.mirror()?.spec;
+    let oldest_copy = catalogue.linked(&job.run.name).map(|(copy, _)| copy.generation).min();
+    let mut found = Found::default();
+    for channel in catalogue.channels().filter(|channel| channel.is_live()) {
+        if returns(job, catalogue, channel) {
+            found.compared += 1;
+            continue;
+        }
+        let is_own =
+            catalogue.link(channel.generation).is_none() && catalogue.is_writable(channel.generation);
+        let is_newer = oldest_copy.is_some_and(|oldest| channel.generation > oldest);
+        let why = match (spec.has_topic(&channel.name), is_newer) {
+            (true, _) => "it was here before the mirror matched it",
+            (false, true) => "it matches no pattern of the mirror",
+            (false, false) => continue,
+        };
+        if is_own {
+            found.remarks.push(format!("`{}` stays here, because {why}", channel.name));
+        }
+    }
+    Ok(found)
+}
+
+async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<String>) -> Result<Found> {
+    let not_compared = |why: &str| Found {
+        remarks: vec![format!("{why}: withdraw at the source what you have withdrawn here")],
+        ..Found::default()
+    };
+    let mirror = job.mirror()?;
+    if !mirror.spec.acls {
+        return Ok(not_compared("the mirror has not copied ACLs"));
+    }
+    let source = &job.run.source;
+    let Some(acls) = retried!(source, source.client.acls())? else {
+        return Ok(not_compared("the source checks no permissions"));
+    };
+    let returning = catalogue.channels().filter(|channel| returns(job, catalogue, channel));
+    let channels = returning.map(|channel| channel.name.clone()).collect();
+    let copies = Copies { channels: &channels, groups };
+    let is_tidelog = is_tidelog(&mirror.cluster_id);
+
+    Ok(Found {
+        compared: wide(acls.iter().map(|resource| resource.acls.len()).sum()),
+        problems: copies.revived(catalogue.acls(), &mirror.rules, &acls, is_tidelog),
+        remarks: Vec::from_iter(
+            copies
+                .surplus(catalogue.acls(), &mirror.rules, &acls, is_tidelog)
+                .iter()
+                .map(ToString::to_string),
+        ),
+    })
+}
