@@ -479,7 +479,7 @@ error_table! {
         NotPromoted { name: String } => NotCommitted,
         #[error(
             "E3504 mirror `{name}`: nothing is wrong so far, but a part is not copied yet, as listed: repeat the command once \
-             the writers have stopped"
+             the clients have stopped"
         )]
         MirrorJobBehind { name: String } => Unknown,
         #[error(
@@ -488,8 +488,8 @@ error_table! {
         )]
         MirrorJobFailed { name: String } => Unknown,
         #[error(
-            "E3506 mirror `{name}`: the two sides differ, as listed: find out which one is right before you promote, recopy \
-             or delete anything"
+            "E3506 mirror `{name}`: the two sides differ, as listed: find out which one is right before you move \
+             clients or delete anything"
         )]
         MirrorDiffers { name: String } => Unknown,
         #[error(

@@ -108,6 +108,11 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
     };
     let destination = job.run.destination.partition(&format!("{prefix}{}", channel.name), log).await?;
     let mut writer = Writer::resume(job, channel, log, &destination, first).boxed().await?;
+    let is_recreated =
+        catalogue.link(log.generation).is_none() && job.mirror()?.released.contains(&channel.name);
+    if is_recreated && prefix.is_empty() {
+        writer.check_is_empty().boxed().await?;
+    }
     let tail = Tail { kind, local, unless_in: source.as_ref().map(Side::Remote) };
     let written = writer.write(tail, bounds.stable).boxed().await;
     (result.start, result.end, result.records) =
@@ -115,15 +120,11 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
     written?;
     result.end = Offset(bounds.stable);
     if writer.progress.missed_to > 0 {
-        let is_compacted =
-            catalogue.settings(channel).compacts() || sides::compacted_to(job.mirrors, log) > 0;
         let below = writer.progress.missed_to;
-        // Kafka Streams deletes each record of a repartition topic that it has processed. In a compacted topic, a missing record
-        // would leave an old value in effect.
-        if prefix.is_empty() && !is_compacted && groups::have_read(job, log, below).boxed().await? {
-            result
-                .messages
-                .push(format!("the offsets below {below} were removed here, and each group had read them"));
+        // Kafka Streams deletes each record of such a topic that it has processed.
+        let is_repartition = prefix.is_empty() && channel.name.ends_with("-repartition");
+        if is_repartition && groups::are_beyond(job, log, below).boxed().await? {
+            result.messages.push(format!("its application has deleted the offsets below {below}"));
         } else {
             JobError::TailRemoved { below }.add_to(&mut result.outcome, &mut result.messages);
         }

@@ -55,3 +55,18 @@ def test_a_plan_names_a_node_without_the_source_and_each_leader_copies_offsets(s
         commit(source.kafka, offset)
         reaches(target, offset)
         target.boot(node)
+
+
+def test_a_failback_waits_for_the_members_of_a_group(source, target):
+    """Regression: it succeeded while a consumer still ran here."""
+    source.create("orders")
+    source.write("orders", numbered("order", 3))
+    target.follow("old", source)
+    target.insists("mirror", "promote", "old")
+    with target.kafka.consumer("billing") as consumer:
+        consumer.subscribe(["orders"])
+        until("a record", lambda: consumer.poll(1) is not None)
+        refused = target.attempt("mirror", "failback", "old", "--wait", 0)
+        assert refused.returncode == 3 and "E2584 group `billing` has members" in refused.stdout
+
+    target.run("mirror", "failback", "old")

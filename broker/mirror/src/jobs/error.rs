@@ -48,7 +48,7 @@ pub(crate) enum JobError {
     TailRemoved { below: u64 },
     #[error(
         "E2583 the source has deleted this topic since it was copied, so only this cluster has the records below offset {below}; \
-         the tail has arrived: let the clients read those records here before they return"
+         the tail has arrived: let the clients read those records here, trim them, and repeat the command"
     )]
     TopicReplaced { below: u64 },
     #[error(

@@ -14,18 +14,21 @@ use std::time::Duration;
 use tidelog_messages::protocol::{MirrorCheck, typed};
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::wide;
 
 use super::groups::{Commits, GroupCommit, all_commits};
-use crate::jobs::sides::retried;
+use crate::jobs::sides::{not_ready, retried};
 use crate::jobs::{Found, Job, JobError, Result};
-use crate::source::printable;
+use crate::source::{SourceError, printable};
 use crate::sync::rules::is_tidelog;
 use crate::verify::acls::Copies;
 
 /// Twice the interval in which Kafka's consumers commit by default.
 const QUIET: Duration = Duration::from_secs(10);
+/// Most channels that a report names as staying.
+const NAMES_MAX: usize = 20;
 
 pub(crate) async fn check(job: Job<'_>) -> Result<Vec<MirrorCheck>> {
     let before = all_commits(job).await?;
@@ -72,7 +75,7 @@ fn moved_groups(before: &Commits, after: &Commits) -> BTreeSet<String> {
     group_names(new_commits)
 }
 
-/// Only those with an offset or a member in a returning channel.
+/// Only those that read a returning channel.
 async fn consumer_groups_with_members(job: Job<'_>, catalogue: &Catalogue) -> Result<BTreeSet<String>> {
     let broker = &job.mirrors.broker;
     let mut names = BTreeSet::new();
@@ -81,7 +84,10 @@ async fn consumer_groups_with_members(job: Job<'_>, catalogue: &Catalogue) -> Re
         listed.retain(|group| group.members > 0);
         for group in listed {
             let Some(info) = broker.ask(typed::consumer_group(&group.name)).await? else { continue };
-            if info.partitions.iter().any(|partition| log_returns(job, catalogue, partition.log)) {
+            // During a rebalance, only the offsets show what the members read.
+            let mut read =
+                info.partitions.iter().filter(|one| one.member.is_some() || info.state != "Stable");
+            if read.any(|partition| log_returns(job, catalogue, partition.log)) {
                 names.insert(group.name);
             }
         }
@@ -95,6 +101,9 @@ async fn share_groups_with_workers(job: Job<'_>, catalogue: &Catalogue) -> Resul
     let mut active = BTreeSet::new();
     while let Some(name) = names.pop() {
         let Some(mut info) = job.mirrors.broker.ask(typed::share_group(&name)).await? else { continue };
+        if info.unknown.iter().any(|log| log_returns(job, catalogue, *log)) {
+            return Err(not_ready("a queue of a share group"));
+        }
         info.queues.retain(|queue| log_returns(job, catalogue, queue.log));
         if info.queues.iter().any(|queue| queue.locked > 0 || !info.members.is_empty()) {
             active.insert(name);
@@ -103,29 +112,36 @@ async fn share_groups_with_workers(job: Job<'_>, catalogue: &Catalogue) -> Resul
     Ok(active)
 }
 
-/// Names each writable channel that stays, if it may belong to the applications that return.
+/// Names the writable channels that stay, if they may belong to the applications that return.
 fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Found> {
-    let spec = job.mirror()?.spec;
+    let Mirror { spec, released, .. } = job.mirror()?;
     let oldest_copy = catalogue.linked(&job.run.name).map(|(copy, _)| copy.generation).min();
-    let mut found = Found::default();
-    for channel in catalogue.channels().filter(|channel| channel.is_live()) {
-        if returns(job, catalogue, channel) {
-            found.compared += 1;
-            continue;
-        }
+    let live = catalogue.channels().filter(|channel| channel.is_live());
+    let (returning, mut staying): (Vec<_>, Vec<_>) =
+        live.partition(|channel| returns(job, catalogue, channel));
+    staying.retain(|channel| {
         let is_own =
             catalogue.link(channel.generation).is_none() && catalogue.is_writable(channel.generation);
         let is_newer = oldest_copy.is_some_and(|oldest| channel.generation > oldest);
-        let why = match (spec.has_topic(&channel.name), is_newer) {
-            (true, _) => "it was here before the mirror matched it",
-            (false, true) => "it matches no pattern of the mirror",
-            (false, false) => continue,
-        };
-        if is_own {
-            found.remarks.push(format!("`{}` stays here, because {why}", channel.name));
-        }
+        is_own && (is_newer || spec.has_topic(&channel.name))
+    });
+
+    let shown = staying.iter().take(NAMES_MAX);
+    let mut remarks =
+        Vec::from_iter(shown.map(|channel| format!("`{}` stays here, and is writable", channel.name)));
+    if staying.len() > NAMES_MAX {
+        remarks.push(format!("so do {} more: see `tidelog channel list`", staying.len() - NAMES_MAX));
     }
-    Ok(found)
+    let deleted = released.iter().filter(|name| !catalogue.channel(name).is_some_and(Channel::is_live));
+    remarks.extend(
+        deleted.map(|name| format!("`{name}` was deleted here, and the source may still have its topic")),
+    );
+    if returning.iter().any(|channel| channel.name.ends_with("-changelog")) {
+        remarks.push(
+            "changelogs have other offsets there: delete the state directories of Kafka Streams".to_owned(),
+        );
+    }
+    Ok(Found { compared: wide(returning.len()), problems: Vec::new(), remarks })
 }
 
 async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<String>) -> Result<Found> {
@@ -138,22 +154,21 @@ async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<Stri
         return Ok(not_compared("the mirror has not copied ACLs"));
     }
     let source = &job.run.source;
-    let Some(acls) = retried!(source, source.client.acls())? else {
-        return Ok(not_compared("the source checks no permissions"));
+    let acls = match retried!(source, source.client.acls()) {
+        Ok(Some(acls)) => acls,
+        Ok(None) => return Ok(not_compared("the source checks no permissions")),
+        Err(SourceError::Unsupported { .. }) => return Ok(not_compared("the source does not tell its ACLs")),
+        Err(error) => return Ok(Found { problems: vec![error.into()], ..Found::default() }),
     };
     let returning = catalogue.channels().filter(|channel| returns(job, catalogue, channel));
     let channels = returning.map(|channel| channel.name.clone()).collect();
     let copies = Copies { channels: &channels, groups };
     let is_tidelog = is_tidelog(&mirror.cluster_id);
 
-    Ok(Found {
-        compared: wide(acls.iter().map(|resource| resource.acls.len()).sum()),
-        problems: copies.revived(catalogue.acls(), &mirror.rules, &acls, is_tidelog),
-        remarks: Vec::from_iter(
-            copies
-                .surplus(catalogue.acls(), &mirror.rules, &acls, is_tidelog)
-                .iter()
-                .map(ToString::to_string),
-        ),
-    })
+    let compared = wide(acls.iter().map(|resource| resource.acls.len()).sum());
+    let mut found = Found { compared, ..Found::default() };
+    copies.revived(catalogue.acls(), &mirror.rules, &acls, is_tidelog, &mut found);
+    let only_here = copies.surplus(catalogue.acls(), &mirror.rules, &acls, is_tidelog);
+    found.remarks.extend(only_here.iter().map(ToString::to_string));
+    Ok(found)
 }

@@ -1,8 +1,8 @@
 //! Sets the offsets of this cluster's consumer groups and share groups at the destination of a tail.
 //!
 //! Markers, aborted records and gaps take no offsets there. So the new offset is the beginning of the tail there, plus the
-//! number of its records that the group has read. Compaction here and other producers there can only make that too low:
-//! the group then reads records again, and skips none.
+//! number of its records that the group has read. Compaction here can only make that too low: the group then reads records
+//! again, and skips none. For the same reason, no group is moved past records of other producers there.
 
 use std::collections::BTreeMap;
 
@@ -39,11 +39,13 @@ pub(super) async fn translate(
     first: u64,
     result: &mut LogResult,
 ) -> Result<()> {
-    let Progress { next, records, first_there, .. } = writer.progress;
-    if let Some(end) = common_end.filter(|end| *end < first_there && records > 0) {
+    let Progress { next, records, first_there, next_there, .. } = writer.progress;
+    let own_from = common_end.unwrap_or(first_there).min(first_there);
+    let has_other_records = records > 0 && next_there.saturating_sub(own_from) > records;
+    if has_other_records {
         result.messages.push(format!(
-            "the destination has other records from offset {end} up to {first_there}: groups that have read \
-             a part of the tail skip them"
+            "the destination has records of other producers between the offsets {own_from} and {next_there}: groups \
+             are not moved past them, and so read the tail again"
         ));
     }
     let commits = job.run.commits.get_or_try_init(|| all_commits(job)).await?;
@@ -56,7 +58,8 @@ pub(super) async fn translate(
         if let Ok(position) = u64::try_from(offset) {
             read = if position >= next { records } else { read + reader.skip_to(position).await? };
             let before_tail = common_end.filter(|_| read == 0).map(|end| position.min(end).min(first_there));
-            offset = before_tail.unwrap_or(first_there.saturating_add(read)).cast_signed();
+            let in_tail = if has_other_records { own_from } else { first_there.saturating_add(read) };
+            offset = before_tail.unwrap_or(in_tail).cast_signed();
         }
         let tail_there = if records > 0 { Some(first_there) } else { common_end };
         match retried!(writer.destination.remote, set(writer.destination, commit, offset, tail_there)) {
@@ -77,11 +80,11 @@ pub(super) async fn translate(
 }
 
 /// Whether `log` has groups, and each has committed `offset` or a later one.
-pub(super) async fn have_read(job: Job<'_>, log: LogId, offset: u64) -> Result<bool> {
+pub(super) async fn are_beyond(job: Job<'_>, log: LogId, offset: u64) -> Result<bool> {
     let commits = job.run.commits.get_or_try_init(|| all_commits(job)).await?;
     // The first unfinished record of a queue rises with the log start, so it does not show what was read.
-    let has_read = |commit: &GroupCommit| !commit.is_share && commit.offset >= offset.cast_signed();
-    Ok(commits.get(&log).is_some_and(|of_log| of_log.iter().all(has_read)))
+    let is_beyond = |commit: &GroupCommit| !commit.is_share && commit.offset >= offset.cast_signed();
+    Ok(commits.get(&log).is_some_and(|of_log| of_log.iter().all(is_beyond)))
 }
 
 pub(super) async fn all_commits(job: Job<'_>) -> Result<Commits> {

@@ -9,11 +9,11 @@ use tidelog_state::channels::settings::Setting;
 
 use crate::jobs::sides::{Remote, retried};
 use crate::jobs::{Job, JobError, Result};
-use crate::source::SourceError;
+use crate::source::{Client, SourceError};
 
 const TIMEOUT_MS: i32 = 10_000;
 
-/// Returns the channels. It never changes the settings of an existing topic.
+/// Returns the channels. It never changes the settings of an existing topic, but refuses one that removes more.
 pub(crate) async fn prepare(job: Job<'_>, prefix: &str) -> Result<Vec<Channel>> {
     let (catalogue, name, destination) = (job.mirrors.catalogue(), &job.run.name, &job.run.destination);
     let channels = Vec::from_iter(
@@ -36,7 +36,76 @@ pub(crate) async fn prepare(job: Job<'_>, prefix: &str) -> Result<Vec<Channel>> 
         retried!(destination, provide(destination, &topic))?;
     }
     destination.all_topics().await?;
+    if prefix.is_empty() {
+        Box::pin(check_retention(job, &channels)).await?;
+    }
     Ok(channels)
+}
+
+/// Fails if a topic would remove records that its channel keeps. A later check would come too late for them.
+async fn check_retention(job: Job<'_>, channels: &[Channel]) -> Result<()> {
+    let destination = &job.run.destination;
+    let names = Vec::from_iter(channels.iter().map(|channel| channel.name.clone()));
+    let topics = match retried!(destination, destination.client.settings(Client::TOPIC, &names)) {
+        Err(SourceError::Unsupported { .. }) => return Ok(()),
+        topics => topics?,
+    };
+    for (name, settings) in topics {
+        let settings = match settings {
+            // It was just created, with the settings of its channel.
+            Err(error) if error.refusal() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => continue,
+            settings => settings?,
+        };
+        let there =
+            Retention::of(|setting| settings.iter().find(|one| one.name == setting.name())?.value.clone());
+        let own = job.mirrors.broker.channels().settings(&name)?;
+        let here =
+            Retention::of(|setting| Some(own.iter().find(|one| one.setting == setting)?.value.clone()));
+        if let Some(setting) = there.stricter_than(here) {
+            let why = format!(
+                "its `{}` removes records that the channel keeps: give both the same value, and repeat the command",
+                setting.name()
+            );
+            return Err(JobError::Destination { to: destination.client.name().to_owned(), topic: name, why });
+        }
+    }
+    Ok(())
+}
+
+/// What a topic or a channel removes. `u64::MAX` is no limit.
+#[derive(Clone, Copy)]
+struct Retention {
+    compacts: bool,
+    ms: u64,
+    bytes: u64,
+}
+
+impl Retention {
+    fn of(value_of: impl Fn(Setting) -> Option<String>) -> Self {
+        let policy = value_of(Setting::CleanupPolicy).unwrap_or_default();
+        let limit = |setting| {
+            let value = value_of(setting).filter(|_| policy.contains("delete"));
+            value.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
+        };
+        Self {
+            compacts: policy.contains("compact"),
+            ms: limit(Setting::RetentionMs),
+            bytes: limit(Setting::RetentionBytes),
+        }
+    }
+
+    /// The setting by which this one removes more than `other`.
+    const fn stricter_than(self, other: Self) -> Option<Setting> {
+        if self.compacts && !other.compacts {
+            Some(Setting::CleanupPolicy)
+        } else if self.ms < other.ms {
+            Some(Setting::RetentionMs)
+        } else if self.bytes < other.bytes {
+            Some(Setting::RetentionBytes)
+        } else {
+            None
+        }
+    }
 }
 
 /// A topic with a prefix saves records, so it removes none.

@@ -189,6 +189,16 @@ impl<'a> Writer<'a> {
         )))
     }
 
+    /// Fails if the destination has records before the first run. They would be those of a deleted channel with this name.
+    pub(super) async fn check_is_empty(&self) -> Result<()> {
+        let start = Side::Remote(self.destination).bound(Bound::Start).await?;
+        if self.progress.serial > 0 || start >= self.progress.first_there {
+            return Ok(());
+        }
+        let why = "it has the records of a channel that was deleted here: delete that topic too, and repeat the command";
+        Err(self.unfit(why.to_owned()))
+    }
+
     /// On success, the destination has the tail below `end`.
     pub(super) async fn write(&mut self, tail: Tail<'a>, end: u64) -> Result<()> {
         if self.progress.sent_to > self.progress.next {

@@ -5,7 +5,9 @@
 //! 3. Does a copied allowance open a local group?
 //! 4. Does a rule that the mirror has not copied allow more on the copies than the source does? The plan asks this too.
 //!
-//! `failback` asks the reverse of the last one: does the source allow what an operator has ended here?
+//! `failback` asks the reverse of the last one: see `revived`.
+
+mod revived;
 
 use std::collections::BTreeSet;
 
@@ -89,8 +91,7 @@ impl<'a> Scope<'a> {
     ) -> Option<Self> {
         let (class, name) = acl.principal.split_once(':').unwrap_or_default();
         let effect = if acl.permission_type == ALLOW { Effect::Allow } else { Effect::Deny };
-        let is_void =
-            effect == Effect::Allow && !is_tidelog && (acl.host.contains('/') || acl.host.contains("::"));
+        let is_void = effect == Effect::Allow && !is_tidelog && kafka_ignores_host(acl);
         Some(Self {
             effect,
             class,
@@ -115,18 +116,17 @@ impl<'a> Scope<'a> {
             && (self.from.is_none() || self.from == other.from)
     }
 
-    /// This scope for those of its clients that `other` may have too. `None` if they have no user in common.
-    fn common_clients(self, other: Self) -> Option<Self> {
-        let users = if self.users.covers(other.users) { other.users } else { self.users };
-        other.users.covers(users).then_some(Self { users, from: self.from.or(other.from), ..self })
-    }
-
     const fn verb(self) -> &'static str {
         match self.effect {
             Effect::Allow => "allows",
             Effect::Deny => "forbids",
         }
     }
+}
+
+/// Kafka compares the host as text, so a network or a short form of an address matches no client.
+fn kafka_ignores_host(acl: &AclDescription) -> bool {
+    acl.host.contains('/') || acl.host.contains("::")
 }
 
 fn has(acl: &AclDescription, operation: Operation) -> bool {
@@ -206,93 +206,6 @@ impl Copies<'_> {
             }
         }
         problems
-    }
-
-    /// A problem for each allowance of the source that an operator has ended here: by withdrawing its copy, which `copied` still
-    /// lists, or by a denial that the source lacks. An allowance that was never copied, such as a later one, is none.
-    pub(crate) fn revived(
-        self,
-        rules: &Acls,
-        copied: &Acls,
-        resources: &[DescribeAclsResource],
-        is_tidelog: bool,
-    ) -> Vec<JobError> {
-        let of_source = scopes_in(resources, is_tidelog);
-        let mut problems = Vec::new();
-        for (allowance, acl) in of_source.iter().filter(|(scope, _)| scope.effect == Effect::Allow) {
-            let granted = operations(acl.operation).unwrap_or_default();
-            let ended = Operation::ALL.into_iter().filter(|one| one.is_in(&granted)).find_map(|operation| {
-                let grant = Grant { of_source: &of_source, allowance: *allowance, operation };
-                let names = self.covered_by(*allowance);
-                let withdrawn = grant.withdrawn(rules, copied, names.clone());
-                let (name, here) = match withdrawn {
-                    Some(name) => (name, "has withdrawn that".to_owned()),
-                    None => {
-                        grant.denied(rules, &names).map(|(name, rule)| (name, format!("has a {rule}")))?
-                    }
-                };
-                Some(JobError::Revived {
-                    principal: printable(&acl.principal),
-                    operation: operation.name(),
-                    name: printable(name),
-                    here,
-                })
-            });
-            problems.extend(ended);
-        }
-        problems
-    }
-}
-
-impl<'a> Copies<'a> {
-    fn covered_by(self, scope: Scope<'_>) -> BTreeSet<&'a str> {
-        let all = match scope.kind {
-            TOPIC => self.channels,
-            GROUP => self.groups,
-            _ => return BTreeSet::new(),
-        };
-        let names = all.iter().map(String::as_str);
-        names.filter(|&text| scope.names.covers(Names { text, is_prefix: false })).collect()
-    }
-}
-
-/// One operation that an ACL of the source allows.
-#[derive(Clone, Copy)]
-struct Grant<'a> {
-    of_source: &'a [(Scope<'a>, &'a AclDescription)],
-    allowance: Scope<'a>,
-    operation: Operation,
-}
-
-impl Grant<'_> {
-    /// The first of `names` on which a `copied` rule has granted this, and none of the `rules` does now.
-    fn withdrawn<'a>(self, rules: &Acls, copied: &Acls, names: BTreeSet<&'a str>) -> Option<&'a str> {
-        let missing = without_rule(rules, self.allowance, self.operation, names);
-        let never_copied = without_rule(copied, self.allowance, self.operation, missing.clone());
-        missing.difference(&never_copied).copied().find(|name| !self.source_denies(self.allowance, name))
-    }
-
-    /// The first of `names` on which one of the `rules` denies this to some of its users, with that rule.
-    fn denied<'a>(self, rules: &Acls, names: &BTreeSet<&'a str>) -> Option<(&'a str, String)> {
-        rules.iter().find_map(|(key, listed)| {
-            let denial = Scope::of_rule(key);
-            let applies = denial.effect == Effect::Deny
-                && (denial.kind, denial.class) == (self.allowance.kind, self.allowance.class)
-                && key.effect.reaches(listed, self.operation);
-            let clients = denial.common_clients(self.allowance).filter(|_| applies)?;
-            let mut covered = names.iter().filter(|name| key.resource.covers(key.resource.kind, name));
-            let name = covered.find(|name| !self.source_denies(clients, name))?;
-            Some((*name, printable(&key.to_string())))
-        })
-    }
-
-    /// Whether a denial of the source stops all `clients` of a scope on `name`.
-    fn source_denies(self, clients: Scope<'_>, name: &str) -> bool {
-        self.of_source.iter().any(|(scope, acl)| {
-            scope.covers_clients(Scope { effect: Effect::Deny, ..clients })
-                && scope.names.covers(Names { text: name, is_prefix: false })
-                && has(acl, self.operation)
-        })
     }
 }
 

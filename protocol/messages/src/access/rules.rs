@@ -81,6 +81,12 @@ impl AddressRange {
         IpNet::new(self.first, self.prefix_bits).is_ok_and(|net| net.contains(&address.to_canonical()))
     }
 
+    /// Whether each address of `other` is in the range.
+    #[must_use]
+    pub fn covers(self, other: Self) -> bool {
+        self.prefix_bits <= other.prefix_bits && self.contains(other.first)
+    }
+
     /// Whether it has the one form that parsing gives to this range.
     fn is_valid(self) -> bool {
         IpNet::new(self.first, self.prefix_bits).is_ok_and(|net| net.network() == self.first.to_canonical())

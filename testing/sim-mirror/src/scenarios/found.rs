@@ -36,7 +36,11 @@ fn the_retry_of_a_copied_batch_may_have_other_times_and_another_codec() {
             }
             let batch = builder.build(Some(ProducerStamp { id, epoch, first_sequence: 0 })).unwrap();
             let stored = Connections::default().send(cluster, ORDERS, None, batch.into_bytes()).await;
-            stored.ok().map(|stored| (stored.base_offset, stored.duplicate))
+            match stored {
+                Ok(stored) => Some((stored.base_offset, stored.duplicate)),
+                Err(error) if error.contains("E2110") => None,
+                Err(error) => panic!("{error}"),
+            }
         };
         assert_eq!(send(old, [b"a", b"b"], Codec::None, 1).await, Some((Offset(0), false)));
         new.follow("orders").await;

@@ -229,19 +229,29 @@ fn a_repeated_copy_fails_if_records_were_removed_between_the_runs() {
 
 /// Regression: Kafka Streams 4.4 trims its repartition topics behind its commits, so each failback of such an application failed.
 #[test]
-fn removed_records_of_the_tail_are_no_loss_once_each_group_has_read_them() {
+fn a_repartition_topic_returns_without_the_records_that_its_application_has_processed() {
     World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        let repartition = ("or-repartition", 0);
+        let append_and_trim = async |place, to| {
+            new.append(place, 5).await;
+            new.done(Request::Trim { log: new.read(place).await.log, to: Offset(to) }).await;
+        };
+        old.create(repartition.0, 1, &[]).await;
         mirror_orders(old, new).await;
         new.promote().await;
-        new.append(ORDERS, 5).await;
-        new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(6) }).await;
-        commit(new, ORDERS, 5).await;
+        append_and_trim(repartition, 3).await;
+        commit(new, repartition, 2).await;
         assert_ends(new.failback().await, JobOutcome::Failed, &["E2528"]);
 
-        commit(new, ORDERS, 7).await;
+        commit(new, repartition, 4).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &["has deleted the offsets below 3"]);
+        assert_eq!((old.read(repartition).await.end, offsets(old).await), (2, vec![1]));
 
-        assert_ends(new.failback().await, JobOutcome::Ok, &["below 6 were removed here"]);
-        assert_eq!((old.read(ORDERS).await.end, offsets(old).await), (5, vec![4]));
+        // In another channel, a consumer may have skipped the removed records.
+        new.configure("orders", &[("read.only", "false")]).await;
+        append_and_trim(ORDERS, 6).await;
+        commit(new, ORDERS, 7).await;
+        assert_ends(new.failback().await, JobOutcome::Failed, &["E2528"]);
     });
 }
 
@@ -299,8 +309,10 @@ fn a_failback_fails_if_the_source_has_deleted_the_topic() {
         new.promote().await;
         new.append(ORDERS, 2).await;
         old.done(Request::DeleteChannel { name: "orders".to_owned(), generation: None }).await;
+        assert_ends(new.failback().await, JobOutcome::Failed, &["E2583", "below offset 3"]);
 
-        assert_ends(new.failback().await, JobOutcome::Failed, &["E2583"]);
+        new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(3) }).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &[]);
     });
 }
 
@@ -357,8 +369,13 @@ fn a_failback_fails_while_the_source_allows_what_was_withdrawn_or_denied_here() 
         allow(old, reads("user:intern")).await;
         mirror_orders(old, new).await;
         new.promote().await;
-        allow(old, reads("user:later")).await;
         assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+
+        allow(old, reads("user:later")).await;
+        assert_ends(new.failback().await, JobOutcome::Different, &["User:later to read", "does not"]);
+        allow(new, reads("user:later")).await;
+        allow(new, Acl { effect: Effect::Deny, ..reads("role:guests") }).await;
+        assert_ends(new.failback().await, JobOutcome::Ok, &["denial for role:guests"]);
 
         let withdrawal = Request::Access(AccessRequest::Withdraw(reads("user:contractor")));
         new.done(withdrawal.clone()).await;
@@ -373,6 +390,68 @@ fn a_failback_fails_while_the_source_allows_what_was_withdrawn_or_denied_here() 
         assert_ends(new.failback().await, JobOutcome::Different, &["E2585", "denial for user:intern"]);
         allow(old, denial).await;
         assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+    });
+}
+
+/// Regression: the failback succeeded, and Kafka 4.4 then removed the returned records.
+#[test]
+fn a_failback_changes_nothing_while_the_source_would_remove_what_the_channel_keeps() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.promote().await;
+        for (setting, strict, mild) in
+            [("cleanup.policy", "compact", "delete"), ("retention.ms", "3600000", "-1")]
+        {
+            old.configure("orders", &[(setting, strict)]).await;
+            says(&new.failback().await, &format!("its `{setting}` removes records"));
+            old.configure("orders", &[(setting, mild)]).await;
+            write(new, ORDERS, "still writable", None).await;
+        }
+        assert_eq!(old.read(ORDERS).await.end, 3);
+
+        assert_ends(new.failback().await, JobOutcome::Ok, &["records: 2"]);
+    });
+}
+
+/// Regression: the group was moved into the tail, past the records that only the source had.
+#[test]
+fn a_group_skips_no_record_that_another_producer_has_written_to_the_source() {
+    for is_second_return in [false, true] {
+        World::small(Product::Kafka).play(async |World { old, new, .. }| {
+            mirror_orders(old, new).await;
+            new.promote().await;
+            if is_second_return {
+                new.append(ORDERS, 2).await;
+                commit(new, ORDERS, 5).await;
+                assert_ends(new.failback().await, JobOutcome::Ok, &[]);
+                new.configure("orders", &[("read.only", "false")]).await;
+            }
+            let foreign = write(old, ORDERS, "foreign", None).await;
+            let last = new.append(ORDERS, 3).await.last_offset;
+            commit(new, ORDERS, last.get() + 1).await;
+
+            assert_ends(new.failback().await, JobOutcome::Ok, &["records of other producers"]);
+
+            assert_eq!(offsets(old).await, [foreign.cast_signed()]);
+        });
+    }
+}
+
+/// Regression: the records of the new channel followed those of the deleted one, whose tombstones were lost.
+#[test]
+fn a_channel_that_was_created_again_does_not_return_to_the_topic_of_its_predecessor() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        let delete = Request::DeleteChannel { name: "orders".to_owned(), generation: None };
+        mirror_orders(old, new).await;
+        new.promote().await;
+        new.done(delete.clone()).await;
+        new.create("orders", 1, &[]).await;
+        new.append(ORDERS, 2).await;
+        assert_ends(new.failback().await, JobOutcome::Failed, &["a channel that was deleted here"]);
+
+        old.done(delete).await;
+
+        assert_ends(new.failback().await, JobOutcome::Ok, &["records: 2"]);
     });
 }
 
