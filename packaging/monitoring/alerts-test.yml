@@ -40,10 +40,12 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="unclaimed_records", level="healthy"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="task_stalled", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="oidc_keys_stale", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="settings_differ", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="setting_unusable", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 35}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 37}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -82,6 +84,8 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogUnclaimedRecords", alertstate="firing", kind="unclaimed_records", level="healthy", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTaskStalled", alertstate="firing", kind="task_stalled", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogOidcKeysStale", alertstate="firing", kind="oidc_keys_stale", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogSettingsDiffer", alertstate="firing", kind="settings_differ", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogSettingUnusable", alertstate="firing", kind="setting_unusable", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
 

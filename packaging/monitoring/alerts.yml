@@ -369,6 +369,24 @@ groups:
           summary: A node cannot refresh the keys of the OIDC provider
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#oidc_keys_stale
+      - alert: TidelogSettingsDiffer
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="settings_differ"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: Nodes disagree about a setting or about the administrators
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#settings_differ
+      - alert: TidelogSettingUnusable
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="setting_unusable"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A node cannot use the cluster settings
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#setting_unusable
       - alert: TidelogTaskStalled
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="task_stalled"}) > 0
         for: 30s

@@ -299,7 +299,7 @@ error_table! {
         #[error("E3284 {url}: {why}; nothing was changed: name one with --cluster{clusters}")]
         WhichCluster { url: String, why: &'static str, clusters: String } => NotCommitted,
         #[error(
-            "E3286 this cluster has no archive; nothing was changed: name one with --from, or set `archive.url` on all nodes"
+            "E3286 this cluster has no archive; nothing was changed: name one with --from, or run `tidelog cluster config set archive.url=URL`"
         )]
         NoArchive => NotCommitted,
         #[error("E3311 the health verdict is `{}`: follow the next step of each finding", level.name())]

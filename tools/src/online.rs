@@ -56,6 +56,8 @@ pub(crate) enum Timeouts {
     Look,
     /// Long enough for nodes that read a few MiB from a slow disk.
     Read,
+    /// Long enough for all nodes to try cluster settings.
+    Trial,
     /// Long enough for nodes that the command itself keeps busy. It notices a dead node later.
     Copy,
 }
@@ -72,6 +74,7 @@ pub(crate) fn client_of(profile: Profile, timeouts: Timeouts) -> Result<Client> 
     let options = match timeouts {
         Timeouts::Work => usual,
         Timeouts::Read => ClientOptions { request_timeout: Duration::from_secs(60), ..usual },
+        Timeouts::Trial => ClientOptions { request_timeout: Duration::from_secs(330), ..usual },
         Timeouts::Copy => ClientOptions {
             silence: Duration::from_secs(2),
             connect_timeout: Duration::from_secs(3),

@@ -41,6 +41,7 @@ impl Command {
             Self::Quota(quota) => !matches!(quota, Quota::List),
             Self::Cluster(Cluster::Init(_) | Cluster::Install(_) | Cluster::MoveRaftLog(_)) => false,
             Self::Cluster(Cluster::Name { name }) => name.is_some(),
+            Self::Cluster(Cluster::Config(config)) => config.has_side_effects(),
             Self::Cluster(Cluster::Zone(zone)) => !matches!(zone, Zone::List),
             Self::Cluster(Cluster::Rebalance(asked)) => !asked.dry_run,
             Self::Cluster(Cluster::Recover(recover)) => recover.accept_loss,

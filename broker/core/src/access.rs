@@ -23,6 +23,7 @@ use tidelog_tls::{Credentials, HostCredentials};
 
 use crate::context::Context;
 use crate::forwarding;
+use crate::mutex::Mutex;
 
 /// Logins, users, permissions, quotas and certificates, for one client.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,7 @@ pub(crate) struct Shared {
     admin_certificate: OnceLock<HostCredentials>,
     certificates: certificates::Certificates,
     buckets: buckets::Buckets,
-    tokens: OnceLock<Arc<dyn tokens::Tokens>>,
+    tokens: Mutex<Option<Arc<dyn tokens::Tokens>>>,
 }
 
 impl Shared {
@@ -50,7 +51,7 @@ impl Shared {
             admin_certificate: OnceLock::new(),
             certificates: certificates::Certificates::default(),
             buckets: buckets::Buckets::default(),
-            tokens: OnceLock::new(),
+            tokens: Mutex::new(None),
         }
     }
 

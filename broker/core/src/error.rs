@@ -489,7 +489,7 @@ impl BrokerError {
 
     /// The refusal of a backup on a node without an archive.
     pub(crate) fn no_archive() -> Self {
-        invalid_request!("this node has no archive: set `archive.url` in the configuration of every node")
+        invalid_request!("this node has no archive: run `tidelog cluster config set archive.url=URL`")
     }
 }
 

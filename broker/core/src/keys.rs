@@ -138,7 +138,7 @@ impl Keys<'_> {
 
     /// If this node has no archive, sends the client to a member that has one. Fails if only a silent member may have one.
     async fn refer_to_archive(self, handle: &NodeHandle) -> Result<Option<KeyAnswer>, String> {
-        if handle.archive_url().is_some() {
+        if handle.has_archive() {
             return Ok(None);
         }
         let answers = Box::pin(self.shared.forwarding.own().ask_all(typed::archive(), REPORTS_MAX)).await;

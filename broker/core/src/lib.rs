@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `requests` | passes each request of the native protocol to its feature |
 //! | `monitoring` | the health verdict, usage, events, the page for Prometheus |
+//! | `settings` | cluster settings: their trial, and their effect on this node |
 //! | `keys` | enables encryption at rest; rotates, shows and retires its master keys |
 //! | `mirrors` | passes requests to the service that copies other clusters |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
@@ -66,6 +67,7 @@ mod place;
 mod queues;
 mod records;
 mod requests;
+mod settings;
 #[cfg(any(test, feature = "test-node"))]
 pub mod test_node;
 #[cfg(test)]
@@ -133,6 +135,7 @@ pub use records::sizes::LogSize;
 pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
 pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
+pub use settings::{LocalSettings, Section};
 pub use tidelog_messages::protocol::Isolation;
 pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions};
 
@@ -155,6 +158,7 @@ struct Features {
     queues: Arc<queues::Shared>,
     mirrors: Arc<mirrors::Shared>,
     keys: keys::Shared,
+    settings: Arc<settings::Shared>,
     monitoring: Arc<monitoring::Shared>,
 }
 
@@ -187,7 +191,9 @@ impl Features {
         });
         let mirrors = Arc::new(mirrors::Shared::default());
         let keys = keys::Shared::new(&forwarding, &records);
+        let settings = Arc::new(settings::Shared::new(&own, &forwarding));
         let monitoring = Arc::new(monitoring::Shared {
+            settings: Arc::clone(&settings),
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),
             transactions: Arc::clone(&transactions),
@@ -209,6 +215,7 @@ impl Features {
             queues,
             mirrors,
             keys,
+            settings,
             monitoring,
         }
     }
@@ -263,6 +270,12 @@ impl Broker {
     /// From now on, `service` answers the requests about mirrors. A second call changes nothing.
     pub fn attach_mirrors(&self, service: Weak<dyn MirrorService>) {
         self.features.mirrors.attach(service);
+    }
+
+    /// Lays the cluster settings over the file that the node has started with, now and after each change. Call it after
+    /// [`Broker::attach`]. A second call changes nothing.
+    pub fn follow_settings(&self, local: &Arc<dyn LocalSettings>) {
+        self.features.settings.follow(local);
     }
 
     /// Gives the running node the master keys that were `loaded` again, and returns whether it has taken them. After an

@@ -21,6 +21,7 @@ use crate::forwarding::{self, Forwarder};
 use crate::groups::{self, ConsumerGroups};
 use crate::queues::{self, WorkQueues};
 use crate::records::{self, Records};
+use crate::settings;
 use crate::transactions::{self, Transactions};
 pub(crate) use health::Monitor;
 pub(crate) use usage::Usage;
@@ -41,6 +42,7 @@ pub(crate) struct Shared {
     pub(crate) records: Arc<records::Shared>,
     pub(crate) groups: Arc<groups::Shared>,
     pub(crate) queues: Arc<queues::Shared>,
+    pub(crate) settings: Arc<settings::Shared>,
     /// The context of the node itself, for results that all clients share.
     pub(crate) own: Arc<Context>,
     pub(crate) health: Monitor,

@@ -88,7 +88,7 @@ pub(crate) struct Shared {
     comparisons: FairSemaphore,
     verifying: FairSemaphore,
     archive_reads: FairSemaphore,
-    schemas: std::sync::OnceLock<Arc<dyn schemas::Schemas>>,
+    schemas: crate::mutex::Mutex<Option<Arc<dyn schemas::Schemas>>>,
     #[cfg(feature = "traces")]
     tracer: std::sync::OnceLock<traces::Tracer>,
 }
@@ -125,7 +125,7 @@ impl Shared {
             verifying: FairSemaphore::new(1),
             // A question keeps its turn while the store is silent. So one principal gets only a quarter of them.
             archive_reads: FairSemaphore::with_share(memory.archive_reads(), memory.archive_reads() / 4),
-            schemas: std::sync::OnceLock::new(),
+            schemas: crate::mutex::Mutex::new(None),
             #[cfg(feature = "traces")]
             tracer: std::sync::OnceLock::new(),
         }

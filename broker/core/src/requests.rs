@@ -237,6 +237,9 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
         Request::Mirror(request) => mirror(broker, *request).await,
         Request::Keys(request) => keys(broker, request).await,
+        Request::Config(request) => Box::pin(broker.features.settings.serve(&broker.context).answer(request))
+            .await
+            .map(Answer::Config),
         Request::Append(_) => Err(invalid_request!("only nodes send Append")),
         Request::Produce { .. } | Request::Copy { .. } | Request::Fetch(_) | Request::Echo { .. } => {
             Err(invalid_request!("{} needs a payload", request.name()))

@@ -39,9 +39,9 @@ mod test_log;
 mod unused;
 
 use tidelog_state::archived::ARCHIVE_CACHE;
-use tokio::sync::mpsc;
 
-use crate::runtime::{BackupRequest, NodeConfig, NodeHandle, Pace};
+use crate::runtime::{NodeConfig, NodeHandle, Pace};
+use archiving::Archives;
 use compaction::CompactionGoals;
 use compactor::Compactor;
 use retention::Retention;
@@ -50,17 +50,13 @@ use scrubbing::RegularScrubs;
 use segment_sizes::SegmentSizes;
 use unused::UnusedChannels;
 
-/// Starts all tasks. They end with the node. `backups` has the requests of a node with an archive.
-pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc::Receiver<BackupRequest>>) {
+/// Starts all tasks. They end with the node.
+pub(crate) fn start(node: &NodeHandle, config: &NodeConfig) {
     let (scheduler, tuning) = (Scheduler::new(node.clone()), &config.tuning);
-    let archive = config.archive.as_ref();
-    let archived = archive.zip(backups).map(|(archive, backups)| {
-        let cache = config.data_dir.join(ARCHIVE_CACHE);
-        archiving::start(&scheduler, archive.clone(), config.storage.clone(), cache, backups)
-    });
+    let archives = Archives::start(&scheduler, config.storage.clone(), config.data_dir.join(ARCHIVE_CACHE));
     let pause = tuning.retention_pause;
     scheduler.repeat("segment sizes", pause, SegmentSizes::new(scheduler.clone()));
-    scheduler.repeat("retention", pause, Retention::new(scheduler.clone(), archive, archived));
+    scheduler.repeat("retention", pause, Retention::new(scheduler.clone(), archives));
     scheduler.repeat("unused channels", pause, UnusedChannels::new(node.clone()));
     scheduler.repeat("compaction goals", pause, CompactionGoals::new(scheduler.clone(), pause));
     scheduler.repeat("compaction", pause, Compactor::new(scheduler.clone(), tuning));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::runtime::{self, ArchiveLink, GivenUp, NodeConfig, NodeHandle, Start, StartError, Watchdog};
+use crate::runtime::{self, GivenUp, NodeConfig, NodeHandle, Start, StartError, Watchdog};
 use crate::{keys, maintenance};
 
 /// Starts nodes.
@@ -28,14 +28,9 @@ impl Node {
             if !matches!(config.start, Start::Rejoin { given_up: GivenUp::Promises | GivenUp::Everything }) {
                 keys::check(config.storage.as_ref(), &config.data_dir, &config.encryption.master_keys)?;
             }
-            let linked = config
-                .archive
-                .as_ref()
-                .map(|archive| ArchiveLink::new(archive.url.clone(), archive.segment_age));
-            let (link, backups) = linked.unzip();
-            let node = runtime::start(&config, link, watchdog)?;
+            let node = runtime::start(&config, watchdog)?;
             keys::start(&node);
-            maintenance::start(&node, &config, backups);
+            maintenance::start(&node, &config);
             Ok(node)
         });
         started.await.unwrap_or_else(|_| {

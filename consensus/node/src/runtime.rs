@@ -95,6 +95,7 @@ pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor}
 pub use fatal::Fatal;
 pub use founding::{FoundingError, FoundingPlan, Waiting};
 pub use handle::NodeHandle;
+pub use handle::archive_change::UnfitArchive;
 pub use handle::archived_keys::{ArchivedKeys, BackupKeys};
 pub(crate) use handle::archived_keys::{keys_in, unlisted_keys};
 pub use handle::letters::CheckedLetters;

@@ -9,6 +9,7 @@
 //! | `nodes` | joining, registering, draining, removing |
 //! | `zones`, `archives` | the zones of the nodes; the directories in which they archive |
 //! | `name` | the name of the cluster |
+//! | [`settings`] | keys of the configuration that must be equal on all nodes |
 //! | `stakes` | what the cluster gives up with the data directory of a node |
 //! | `raft_groups` | groups, their replicas, and reports about their members |
 //! | `balance` | settings of the balancing, chosen leaders, moves |
@@ -27,6 +28,7 @@ mod node_state;
 mod nodes;
 mod raft_groups;
 mod recovery;
+pub mod settings;
 mod stakes;
 #[cfg(test)]
 mod tests;

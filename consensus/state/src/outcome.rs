@@ -380,5 +380,8 @@ encode_enum! {
         /// The batch is plain or has an earlier key, because the log got its key while the batch was on its way. Retry.
         #[error("log {log} has got a new key; retry")]
         70 = StaleKey { log: LogId },
+        /// The trial of cluster settings has ended, or is out of date.
+        #[error("another change of the cluster settings has come between, or the trial has timed out; repeat the command")]
+        71 = StaleSettings,
     }
 }

@@ -114,7 +114,22 @@ impl ArchiveReader {
         cache_dir: PathBuf,
         cache_bytes_max: u64,
     ) -> Result<Self, ArchiveError> {
-        let cache = Arc::new(Cache::open(storage, cache_dir, cache_bytes_max)?);
+        Self::after(0, archive, storage, cache_dir, cache_bytes_max)
+    }
+
+    /// As [`ArchiveReader::new`], after `predecessors` other readers of this process have used the directory. Their last
+    /// reads may still run. They get no file of this reader, which may have another piece.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Disk`]: the directory cannot be created or emptied.
+    pub fn after(
+        predecessors: u32,
+        archive: Archive,
+        storage: Arc<dyn Storage>,
+        cache_dir: PathBuf,
+        cache_bytes_max: u64,
+    ) -> Result<Self, ArchiveError> {
+        let cache = Arc::new(Cache::open(storage, cache_dir, cache_bytes_max, predecessors)?);
         let fetcher = Fetcher::new(archive.clone(), Arc::clone(&cache));
         let indexes = Arc::new(Mutex::new(LruCache::new(INDEXES_MAX)));
         let (places, listings) = (Arc::new(Mutex::new(LruCache::new(PLACES_MAX))), Arc::default());

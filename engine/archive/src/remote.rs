@@ -69,6 +69,14 @@ pub fn open_for_node(url: &str, data_dir: &Path) -> Result<Arc<dyn Objects>, Obj
     Ok(Arc::new(Directory::new(Arc::new(OsStorage), root).bound_to(data_dir)))
 }
 
+/// Checks only the form of `url`. The error omits a part that may be secret.
+///
+/// # Errors
+/// [`ObjectError::Url`].
+pub fn check_url(url: &str) -> Result<(), ObjectError> {
+    Address::parse(url).map(drop)
+}
+
 /// Folder of the objects of [`probe`]. It belongs to no cluster.
 const PROBES: &str = "probes/";
 
@@ -78,7 +86,15 @@ const PROBES: &str = "probes/";
 /// # Errors
 /// The first operation that failed. If the store refuses the deletion, the object stays in `probes/`.
 pub async fn probe(url: &str, random: u64) -> Result<(), ObjectError> {
-    let (objects, name) = (open(url)?, format!("{PROBES}{random:016x}"));
+    probe_objects(open(url)?.as_ref(), url, random).await
+}
+
+/// As [`probe`], for a store that is open. `url` names it in errors.
+///
+/// # Errors
+/// Those of [`probe`].
+pub async fn probe_objects(objects: &dyn Objects, url: &str, random: u64) -> Result<(), ObjectError> {
+    let name = format!("{PROBES}{random:016x}");
     let content = Bytes::from_static(b"tidelog tests this store. You can delete this object.\n");
     let wrong = |said: &str| ObjectError::Rejected {
         object: format!("{}/{name}", url.trim_end_matches('/')),

@@ -46,7 +46,7 @@ use tidelog_broker::Broker;
 use tidelog_messages::access::AddressRange;
 use tidelog_server::config::Security;
 use tidelog_server::session::Clients;
-use tidelog_server::{FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
+use tidelog_server::{Current, FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
 use tidelog_tls::HostCredentials;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -88,7 +88,7 @@ impl Http {
             hosts,
             tls: host.admin_credentials.clone(),
             has_anonymous_clients: kafka.any(|security| security == Security::Plaintext),
-            archive_url: keys.archive_url.clone(),
+            archive_url: host.archive_url.clone(),
             sign_on: host.sign_on.clone(),
             trusted_proxies: keys.admin_trusted_proxies.clone(),
             lost_log_lines: self.lost_log_lines,
@@ -139,9 +139,9 @@ pub(crate) struct AdminSettings {
     /// Whether the node serves Kafka clients without a login.
     pub(crate) has_anonymous_clients: bool,
     /// The store with the backups.
-    pub(crate) archive_url: Option<String>,
+    pub(crate) archive_url: Current<String>,
     /// The console's client at the OIDC provider.
-    pub(crate) sign_on: Option<Arc<tidelog_oidc::Console>>,
+    pub(crate) sign_on: Current<Arc<tidelog_oidc::Console>>,
     /// The proxies whose `X-Forwarded-For` counts.
     pub(crate) trusted_proxies: BTreeSet<AddressRange>,
     pub(crate) lost_log_lines: Option<fn() -> u64>,
@@ -182,10 +182,10 @@ pub(crate) struct AdminState {
     tls: Option<HostCredentials>,
     without_login: WithoutLogin,
     logins: Arc<Logins>,
-    sign_on: Option<Arc<tidelog_oidc::Console>>,
+    sign_on: Current<Arc<tidelog_oidc::Console>>,
     /// Name of the session's cookie.
     cookie: Arc<str>,
-    store: Option<Arc<BackupStore>>,
+    store: Arc<BackupStore>,
     places: Places,
     worker: tokio::runtime::Handle,
 }
@@ -255,7 +255,7 @@ impl AdminFrontEnd {
             logins: Logins::new(Arc::clone(&clients))?,
             sign_on,
             cookie: format!("{prefix}tidelog-{}-{}", broker.node(), address.port()).into(),
-            store: archive_url.map(|url| Arc::new(BackupStore::new(url))),
+            store: Arc::new(BackupStore::new(archive_url)),
             places: Places::new(&broker, connections_max),
             worker: worker.handle(),
             trusted_proxies: Arc::new(trusted_proxies),

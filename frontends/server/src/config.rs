@@ -10,12 +10,14 @@
 //! The code is pure: environment and file come in as arguments of [`load`], so tests cover every
 //! case.
 //!
-//! `kafka` has the rules for the listeners of Kafka clients, and `oidc` those for single sign-on.
+//! `kafka` has the rules for the listeners of Kafka clients, and `oidc` those for single sign-on. `cluster` lays cluster
+//! settings over the result.
 //!
 //! Not here: the effect of the settings (`crate::server`), and whether files and addresses
 //! exist.
 
 mod check;
+pub(crate) mod cluster;
 mod error;
 mod kafka;
 mod keys;

@@ -111,8 +111,39 @@ pub struct Host {
     /// The certificate in `admin.tls_cert`.
     pub admin_credentials: Option<HostCredentials>,
     /// Logs browsers in at the OIDC provider, if `oidc.client_id` is set.
-    pub sign_on: Option<Arc<tidelog_oidc::Console>>,
+    pub sign_on: Current<Arc<tidelog_oidc::Console>>,
+    /// The URL of the archive. A cluster setting may have replaced the one in `configuration`.
+    pub archive_url: Current<String>,
     pub(crate) stop: StopSignals,
+}
+
+/// A value that the cluster settings can replace or remove while the node runs. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Current<T>(watch::Sender<Option<T>>);
+
+impl<T> Default for Current<T> {
+    fn default() -> Self {
+        Self(watch::Sender::new(None))
+    }
+}
+
+impl<T: Clone> Current<T> {
+    /// Begins with `value`.
+    #[must_use]
+    pub fn new(value: Option<T>) -> Self {
+        Self(watch::Sender::new(value))
+    }
+
+    /// The value at this moment.
+    #[must_use]
+    pub fn get(&self) -> Option<T> {
+        self.0.borrow().clone()
+    }
+
+    /// Returns the previous value.
+    pub(crate) fn replace(&self, value: Option<T>) -> Option<T> {
+        self.0.send_replace(value)
+    }
 }
 
 /// The steps of a stop that concern front-ends.

@@ -42,7 +42,7 @@ mod server;
 pub mod session;
 pub mod tokens;
 
-pub use front_end::{FrontEnd, Host, STOP_WITHIN, StopDelay};
+pub use front_end::{Current, FrontEnd, Host, STOP_WITHIN, StopDelay};
 pub use lines::Lines;
 pub use server::builder::Builder;
 pub use server::capacity::Capacity;

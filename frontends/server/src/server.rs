@@ -29,6 +29,7 @@ mod renewal;
 mod run;
 #[cfg(feature = "schemas")]
 mod schemas;
+mod services;
 pub(crate) mod sources;
 mod start;
 #[cfg(test)]

@@ -97,6 +97,9 @@ pub use tidelog_messages::protocol::{
     Health, HeldStart, Holder, Level, LogStarts, OpenRecords, Owner, PartitionLag, TransactionInfo,
     TransactionStatus, TransactionSummary,
 };
+pub use tidelog_messages::protocol::{
+    ClusterConfig, RevertedSetting, SettingOfNodes, UnusableSection, UsedSetting, ValueSource,
+};
 pub use tidelog_messages::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
 pub use tidelog_wire::batch::Codec;
 pub use tidelog_wire::codes::{Code, Coded, ErrorText};

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::protocol::{
-    Answer, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, EventPage, EventsRequest,
-    GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry, typed,
+    Answer, ChannelReaders, ChannelUsage, ClusterConfig, ConnectionFilter, ConnectionList, EventPage,
+    EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry,
+    typed,
 };
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tokio::task::JoinSet;
@@ -194,6 +195,36 @@ impl Client {
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
     pub async fn rename_cluster(&self, name: &str) -> Result<(), ClientError> {
         self.ask(Target::Any, typed::cluster_name(Some(name))).await.map(drop)
+    }
+
+    /// Returns the cluster settings that the nodes use.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn cluster_config(&self) -> Result<ClusterConfig, ClientError> {
+        self.ask(Target::Any, typed::cluster_config()).await
+    }
+
+    /// Sets cluster settings, and leaves those in `unset` to the files of the nodes again. Only administrators may. All
+    /// running nodes try the values first, which can take 5 minutes.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`]: nothing was changed. [`ClientError::MayHaveCommitted`]: repeat
+    /// the call.
+    pub async fn change_cluster_config(
+        &self,
+        set: Vec<(String, String)>,
+        unset: Vec<String>,
+    ) -> Result<ClusterConfig, ClientError> {
+        self.ask(Target::Any, typed::change_cluster_config(set, unset)).await
+    }
+
+    /// Undoes the last change of the cluster settings, which may be a revert.
+    ///
+    /// # Errors
+    /// As [`Client::change_cluster_config`]. After [`ClientError::MayHaveCommitted`], read the settings first.
+    pub async fn revert_cluster_config(&self) -> Result<ClusterConfig, ClientError> {
+        self.ask(Target::Any, typed::revert_cluster_config()).await
     }
 
     /// Asks each node once, as described above. Returns the best answer with its node.

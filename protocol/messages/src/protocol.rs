@@ -43,6 +43,7 @@ mod outcome;
 mod queues;
 mod request;
 mod search;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -118,6 +119,10 @@ pub use search::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan, ScanItem,
     Scanned, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest, SearchStart,
     SearchTokenError, UnavailablePartitions,
+};
+pub use settings::{
+    ClusterConfig, ConfigAnswer, ConfigRequest, NodeSettings, PassedTrial, RevertedSetting, SettingOfNodes,
+    UnusableSection, UsedSetting, ValueSource,
 };
 pub use tokens::{Token, TokenError, TokenLogin};
 pub use transactions::{

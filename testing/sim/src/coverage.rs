@@ -275,6 +275,8 @@ counted! {
     Upgraded "start.upgraded" "A node started with a newer release than before.",
     OnlyArchived "archive.removed_from_nodes" "The nodes have removed records that the archive keeps.",
     ArchiveRead "archive.read" "Records were read that only the archive had.",
+    ClusterSettingChanged "cluster_settings.changed" "An operator has changed cluster settings.",
+    ClusterSettingRefused "cluster_settings.refused" "A change of cluster settings has failed.",
     BackupTaken "backup.complete" "A backup was complete.",
     BackupFailed "backup.failed" "A backup has failed.",
     BackupRestored "backup.restored" "A new cluster got the records of a backup.",

@@ -97,7 +97,7 @@ impl World {
         let waiting = waiting.or(unfinished);
         let record = if waiting.is_none() { self.unfinished_record() } else { None };
         let waiting = waiting.or_else(|| record.as_ref().map(|record| record.seen.clone()));
-        let waiting = waiting.or_else(|| self.keys.as_ref()?.waiting());
+        let waiting = waiting.or_else(|| self.keys.as_ref()?.waiting()).or_else(|| self.unapplied_setting());
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
         let waiting =
             waiting.or_else(|| self.node_with_wrong_time()).or_else(|| self.backups.as_ref()?.waiting());

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Principal, Random};
+use tidelog_broker::{Broker, Effects, GroupSettings, Limits, LocalSettings, Principal, Random};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist, Ticks};
 use tidelog_consensus::raft_log::{EngineLogOptions, RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
 use tidelog_engine::directory::Options;
@@ -43,6 +43,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::chance::Chance;
 use crate::clients::protocol::{Call, METERED, Response};
+use crate::environment::configuration::{Configuration, STORE};
 use crate::environment::network::{Link, Links};
 use crate::environment::observer::{Demands, Steps};
 use crate::environment::processes::{Process, Processes};
@@ -196,6 +197,8 @@ pub struct SimNode {
     pub running: Option<Running>,
     /// How the next process treats the data directory.
     pub start: Start,
+    /// Whether its file lacks the archive of the run, so that it needs the cluster settings.
+    pub lacks_archive: bool,
     /// Its master keys. `None`: those of the settings.
     pub master_keys: Option<MasterKeys>,
     /// Milliseconds by which the clock of the node is ahead of the virtual time.
@@ -257,7 +260,7 @@ pub struct Running {
 /// The nodes archive everything quickly, and have drills.
 fn archive(store: &Arc<Store>, settings: &Settings) -> ArchiveConfig {
     ArchiveConfig {
-        url: "memory".to_owned(),
+        url: STORE.to_owned(),
         objects: Arc::<Store>::clone(store),
         segment_age: Duration::from_secs(2),
         bytes_per_second: None,
@@ -282,6 +285,7 @@ impl SimNode {
             sessions: 0,
             running: None,
             start,
+            lacks_archive: false,
             master_keys: None,
             ahead_ms: Arc::default(),
             tick_micros: 25_000,
@@ -312,8 +316,11 @@ impl SimNode {
         self.sessions = self.sessions.saturating_add(1);
         let process = processes.begin(Arc::clone(&self.ahead_ms));
         let metrics = Arc::<NodeMetrics>::default();
+        let has_archive = settings.archived_beyond.is_some() && !self.lacks_archive;
+        let file = Configuration { has_archive, usual: archive(store, settings), store: Arc::clone(store) };
+        let local = settings.has_cluster_settings.then(|| -> Arc<dyn LocalSettings> { Arc::new(file) });
         let config = NodeConfig {
-            archive: settings.archived_beyond.map(|_| archive(store, settings)),
+            archive: has_archive.then(|| archive(store, settings)),
             storage: match settings.encryption.is_used() {
                 true => store.scanner.watch(&format!("node {}", self.id), &self.disk),
                 false => self.disk.storage(),
@@ -336,6 +343,9 @@ impl SimNode {
                 Ok(handle) => {
                     let mut demanded = handle.watch_reformat();
                     attaching.attach(handle.clone());
+                    if let Some(local) = &local {
+                        attaching.follow_settings(local);
+                    }
                     starting.report(Report::Started(handle));
                     // An error means that the node has stopped.
                     let demanded = demanded.wait_for(Option::is_some).await.map(|reformat| reformat.clone());

@@ -120,6 +120,8 @@ pub struct Settings {
     pub request_micros: u64,
     /// One of so many reads of the object store fails.
     pub store_read_fails_one_in: u64,
+    /// Whether the nodes follow cluster settings, and an operator changes them.
+    pub has_cluster_settings: bool,
     /// Size of a node's cache of the archive.
     pub archive_cache_bytes: u64,
     /// Time between two restore drills.
@@ -394,6 +396,7 @@ impl Settings {
             late_request_one_in: if chance.one_in(2) { 2_000 } else { chance.between(50, 300) },
             corrupt_request_one_in: 100,
             store_read_fails_one_in: 12,
+            has_cluster_settings: Chance::new(seed).fork(851).one_in(3),
             archive_cache_bytes: 64 << 20,
             drill_micros: 3_000_000,
             maintenance_micros: 400_000,

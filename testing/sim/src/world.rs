@@ -28,6 +28,7 @@ use crate::environment::processes::Processes;
 use crate::environment::store::Store;
 use crate::evidence::Served;
 use crate::faults::clocks::Clocks;
+use crate::faults::cluster_settings::SettingsOperator;
 use crate::faults::copies::OldDisk;
 use crate::faults::focus::Focused;
 use crate::faults::keys::KeyOperator;
@@ -78,6 +79,8 @@ pub(crate) enum Event {
     Backup,
     /// The same for a command about keys.
     Keys,
+    /// The same for a change of cluster settings.
+    ClusterSettings,
     FaultEnd(FaultEnd),
     Restart {
         node: NodeId,
@@ -159,6 +162,8 @@ pub(crate) struct World {
     pub(crate) backups: Option<Backups>,
     /// `None` in a run without encryption.
     pub(crate) keys: Option<KeyOperator>,
+    /// `None` in a run without cluster settings.
+    pub(crate) cluster_settings: Option<SettingsOperator>,
 }
 
 impl World {
@@ -175,6 +180,7 @@ impl World {
             schedule: Schedule::default(),
             backups: Backups::of(&settings, &processes),
             keys: KeyOperator::of(&settings, &processes),
+            cluster_settings: SettingsOperator::of(&settings, &processes),
             processes,
             links,
             store,
@@ -273,6 +279,9 @@ impl World {
             let delay = 500_000 + self.chance.below(self.settings.encryption.pause_micros);
             self.schedule.after(delay, Event::Keys);
         }
+        if self.cluster_settings.is_some() {
+            self.schedule.after(1_000_000, Event::ClusterSettings);
+        }
         self.schedule.after(self.settings.storm_micros, Event::StormEnds);
     }
 
@@ -280,6 +289,7 @@ impl World {
     pub(crate) fn add(&mut self, node: NodeId, disk: SimDisk, start: Start, ahead_ms: i64, release: u16) {
         let mut state = SimNode::new(node, disk, self.start_of(node, start));
         state.apply_version_max = release;
+        state.lacks_archive = self.shares_archive();
         state.tick_micros = self.chance.between(22_500, 27_500);
         let removed = self.removed.remove(&node);
         state.sessions = self.nodes.get(&node).map(|before| before.sessions).or(removed).unwrap_or(0);
@@ -375,6 +385,7 @@ impl World {
                 self.tend_keys();
                 Ok(())
             }
+            Event::ClusterSettings => self.tend_cluster_settings(),
             Event::FaultEnd(end) => self.fault_ends(end),
             Event::Restart { node } => {
                 self.trouble_start(node)?;
@@ -446,6 +457,7 @@ impl World {
         }
         self.backups.iter().for_each(|backups| backups.tool.add(state));
         self.keys.iter().for_each(|keys| keys.tool.add(state));
+        self.cluster_settings.iter().for_each(|operator| operator.tool.add(state));
         self.reload_master_keys(node);
         self.check_absent(node)
     }
@@ -599,6 +611,9 @@ impl World {
         }
         self.backups.iter().for_each(|backups| drop(self.processes.kill(backups.tool.process.number)));
         self.keys.iter().for_each(|keys| drop(self.processes.kill(keys.tool.process.number)));
+        self.cluster_settings
+            .iter()
+            .for_each(|operator| drop(self.processes.kill(operator.tool.process.number)));
         self.trace
     }
 }

@@ -80,6 +80,7 @@ def test_a_retirement_says_that_it_has_seen_no_archive(site):
     site.down()
     config.write_text(re.sub(r"(?m)^url = .*\n", "", with_archive))
     site.up()
+    until("the archive is off", lambda: site.store.as_uri() not in site.run("cluster", "config"))
     site.run("keys", "rotate", "--to", new)
     blind = site.attempt("keys", "retire", old)
     site.down()

@@ -326,13 +326,15 @@ def test_the_two_builds_refuse_each_other_and_a_cluster_can_go_back(cluster, bui
     load.wait_for_progress()
 
     cluster.down()
+    for node in cluster.admin:
+        configure(cluster.node(node) / "config.toml", {"raft.apply_version_max": 2})
     cluster.programs = builds["new"]
     cluster.up("--tidelogd", builds["new"] / "tidelogd")
     load.wait_for_progress()
     cluster.programs = builds["old"]
     print(cluster.refuses("E1528 protocol: the client speaks versions 1 to 1, the node 2 to 2", "channel", "list"))
 
-    # The builds have the same apply version and formats.
+    # The new build has kept to the apply version and the formats of the old one.
     cluster.down()
     cluster.up("--tidelogd", builds["old"] / "tidelogd")
     assert all(runs(cluster, node, builds["old"]) for node in cluster.admin)

@@ -173,3 +173,24 @@ def test_tls_and_a_password_that_changes_and_stays_secret(cluster):
     make_certificate(folder)
     cluster.restart(0)
     assert "certificate" in cluster.records("users")[0]["value_error"]
+
+
+def test_a_cluster_setting_moves_the_registry_only_where_the_file_allows_the_password(cluster):
+    allowed, stranger, password = cluster.own(StandIn()), cluster.own(StandIn()), cluster.folder / "password"
+    allowed.login = "reader:sesame"
+    password.write_text("sesame\n")
+    cluster.start_alone(schemas_user="reader", schemas_password_file=password, secrets_addresses=allowed.url)
+    fill(cluster, "users", [bytes.fromhex(RECORDS["avro-plain"]["value_hex"])])
+    change = ["cluster", "config", "set"]
+
+    def found():
+        # Only the JSON has a quote before a colon.
+        return json.loads(cluster.get(0, "/v1/channels/users/records?text=%22:"))["records"]
+
+    cluster.refuses("E2812", *change, f"schemas.registry={stranger.url}")
+    cluster.refuses("status 401", *change, f"schemas.registry={allowed.url}", "schemas.user=other")
+    assert not stranger.requests and not found()
+    cluster.run(*change, f"schemas.registry={allowed.url}")
+    assert found()
+    cluster.run("cluster", "config", "revert")
+    assert not found()

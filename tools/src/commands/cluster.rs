@@ -11,6 +11,7 @@
 //! | `members` | adds, removes and replaces nodes, and manages their processes on this machine |
 //! | `leaders` | transfers leadership, drains nodes |
 //! | `rebalance` | shows the plan of moves, waits for it, changes its settings |
+//! | `config` | shows, sets and reverts cluster settings |
 //! | `zones` | lists, adds and removes zones |
 //! | `compare` | verifies that replicas are equal |
 //! | `copies` | checks whether the cluster can do without a node |
@@ -22,6 +23,7 @@
 pub(crate) mod arguments;
 mod bundle;
 pub(crate) mod compare;
+mod config;
 pub(crate) mod copies;
 mod init;
 mod install;
@@ -54,6 +56,7 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::Install(asked) => install::run(&asked, output),
         Cluster::Status => status::run(profile, output).await,
         Cluster::Name { name: new } => name(new, &client().await?, output).await,
+        Cluster::Config(asked) => Box::pin(config::run(asked, profile, output)).await,
         Cluster::AddNode(add) => Box::pin(members::add(add, profile, output)).await,
         Cluster::RemoveNode(remove) => Box::pin(members::remove(remove, profile, output)).await,
         Cluster::ReplaceNode(replace) => Box::pin(members::replace(replace, profile, output)).await,

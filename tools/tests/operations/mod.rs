@@ -9,6 +9,7 @@ mod archive;
 mod backups;
 mod by_hand;
 mod certificates;
+mod cluster_settings;
 mod compaction;
 mod groups;
 mod import;

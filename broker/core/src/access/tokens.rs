@@ -62,16 +62,16 @@ impl From<Refusal> for TokenError {
     }
 }
 
-impl<'a> Access<'a> {
-    /// From now on, the node accepts the tokens of this provider. A second call changes nothing.
-    pub fn attach_tokens(self, tokens: Arc<dyn Tokens>) {
-        self.shared.tokens.get_or_init(|| tokens);
+impl Access<'_> {
+    /// From now on, the node accepts the tokens of this provider, or none.
+    pub fn attach_tokens(self, tokens: Option<Arc<dyn Tokens>>) {
+        *self.shared.tokens.lock() = tokens;
     }
 
     /// The provider, if the node has one.
     #[must_use]
-    pub fn tokens(self) -> Option<&'a Arc<dyn Tokens>> {
-        self.shared.tokens.get()
+    pub fn tokens(self) -> Option<Arc<dyn Tokens>> {
+        self.shared.tokens.lock().clone()
     }
 
     /// Turns a token into a login. It may wait some seconds for a new key of the provider.
@@ -111,8 +111,8 @@ impl<'a> Access<'a> {
             return Err(Refusal::Roles(format!("the role {}", quoted(role))).into());
         }
         // Only an entry with the prefix is meant for a token. `user:*` may be older than the provider.
-        let (prefix, user) =
-            (self.tokens().ok_or(Refusal::NoProvider)?.user_prefix(), Principal::User(login.user.clone()));
+        let tokens = self.tokens().ok_or(Refusal::NoProvider)?;
+        let (prefix, user) = (tokens.user_prefix(), Principal::User(login.user.clone()));
         let is_meant = |admin: &Principal| matches!(admin, Principal::User(name) if !prefix.is_empty() && name.starts_with(prefix));
         let entries = || self.context.admins().iter().filter(|admin| admin.covers(&user));
         if entries().next().is_some() && !entries().any(is_meant) {

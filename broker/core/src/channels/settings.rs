@@ -279,7 +279,7 @@ impl Channels<'_> {
     }
 
     fn has_archive(self) -> bool {
-        self.context.attached().is_ok_and(|handle| handle.archive_url().is_some())
+        self.context.attached().is_ok_and(|handle| handle.has_archive())
     }
 
     /// Returns the number of replicas of a new channel that asks for `replicas`.

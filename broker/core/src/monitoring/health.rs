@@ -197,7 +197,9 @@ impl Monitoring<'_> {
         let ((time, reports), mirrors) =
             tokio::join!(Box::pin(own.settled_reports(handle)), Box::pin(own.survey_mirrors()));
         let leader = handle.leader(GroupId::META).filter(|leader| reports.contains_key(leader));
-        let (keys, held, queues, concerns) = tokio::join!(
+        let reporting: Vec<NodeId> = reports.keys().copied().collect();
+        let (settings, keys, held, queues, concerns) = tokio::join!(
+            Box::pin(self.shared.settings.of_nodes(&reporting)),
             Box::pin(own.key_problems(handle, &reports)),
             own.held_partitions(&reports),
             Box::pin(own.stuck_queues(&reports)),
@@ -211,6 +213,7 @@ impl Monitoring<'_> {
         let concerns = concerns.unwrap_or_default();
         let mut survey = Survey { held, queues, mirrors, concerns, directories, stamp, time_doubt, ..survey };
         survey.keys = keys;
+        survey.settings = settings;
         survey.excuse_starts(&self.new_children(handle, &catalogue));
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {

@@ -26,7 +26,7 @@ impl Records<'_> {
         let handle = self.context.open()?;
         read_barrier(handle, GroupId::META, self.context.limits().request).await?;
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(|| not_ready!("the catalogue"))?;
-        let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
+        let (url, catalogue) = (handle.archive_url(), handle.catalogue());
         let groups = catalogue
             .groups_in_use()
             .into_iter()

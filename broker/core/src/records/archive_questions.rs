@@ -77,7 +77,7 @@ impl Records<'_> {
     {
         let (log, start, effects) = (reader.log(), self.start_of(reader)?, self.context.effects());
         let not_ready = |what: &str| not_ready!("the archive of log {log}{what}");
-        let archive = self.context.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
+        let archive = self.context.attached()?.archive_reader().ok_or_else(|| not_ready(""))?;
         let local = reader.clone();
         let ask = move |archive: ArchiveReader| async move {
             let archive = archive.before(&local).map_err(|error| moved(log, &error))?;

@@ -53,13 +53,13 @@ pub trait Decoder: Send {
 }
 
 impl Records<'_> {
-    /// From now on, this node shows and searches records with `schemas`. A second call changes nothing.
-    pub fn decode_with(self, schemas: Arc<dyn Schemas>) {
-        self.shared.schemas.get_or_init(|| schemas);
+    /// From now on, this node shows and searches records with `schemas`, or without any.
+    pub fn decode_with(self, schemas: Option<Arc<dyn Schemas>>) {
+        *self.shared.schemas.lock() = schemas;
     }
 
     /// Returns `None` if this node has no registry.
     pub(crate) fn decoder(self) -> Option<Box<dyn Decoder>> {
-        self.shared.schemas.get().cloned().map(Schemas::decoder)
+        self.shared.schemas.lock().clone().map(Schemas::decoder)
     }
 }

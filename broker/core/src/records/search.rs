@@ -94,7 +94,7 @@ impl Records<'_> {
         }
         // The channel may have been deleted meanwhile, or the permission withdrawn.
         self.readable_partitions(log)?;
-        let mut page = SearchPage { has_schemas: self.shared.schemas.get().is_some(), ..merge.finish() };
+        let mut page = SearchPage { has_schemas: self.shared.schemas.lock().is_some(), ..merge.finish() };
         if !knows_partitions {
             page.position.lacks_leader = true;
             page.unavailable.get_or_insert_with(|| UnavailablePartitions {

@@ -81,6 +81,7 @@ const FREE: &[(&str, &str)] = &[
     ("login_ended", "ends the connection"),
     ("token_login_ended", "ends the connection"),
     ("attach_tokens", "part of the start"),
+    ("follow_settings", "part of the start"),
     ("tokens", "needed before a client has any permission"),
     ("log_in_with_token", "needed before a client has any permission"),
     ("admit_token", "needed before a client has any permission"),

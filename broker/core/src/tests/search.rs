@@ -210,7 +210,7 @@ impl Decoder for OneSchema {
 #[tokio::test]
 async fn text_is_found_in_decoded_records_and_undecodable_ones_count_as_unread() {
     let (_node, broker, log) = node_with_channel("orders").await;
-    broker.records().decode_with(Arc::new(OneSchema));
+    broker.records().decode_with(Some(Arc::new(OneSchema)));
     broker.records().produce(log, batch_of(&["\0\x02", "plain", "\0\x02", "\0\x01"])).await.unwrap();
     let filter = RecordFilter { text: Some("paid".into()), ..RecordFilter::default() };
     let mut search = Search { filter, ..Search::of(log.generation) };

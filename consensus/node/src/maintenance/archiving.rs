@@ -36,11 +36,11 @@ mod mount_point;
 mod overtaking;
 mod removal;
 mod saving;
+mod starting;
 mod sweeping;
 mod uploading;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,18 +49,16 @@ use tidelog_archive::{
 };
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_engine::storage::Storage;
 use tidelog_messages::protocol::EVENT_TEXT_BYTES_MAX;
 use tidelog_state::cluster::events::one_line;
 use tidelog_state::splits::splits_in;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
-use tokio::sync::mpsc;
 
 use super::scheduler::{Led, Scheduler};
-use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, Pace, ReplicaError, note_attempt};
+use crate::runtime::{ArchiveConfig, NodeHandle, ReplicaError, note_attempt};
 use archived_logs::{ArchivedLogs, Details};
-use backups::Backups;
 use failures::{Failures, PAUSE_MAX, Part};
+pub(super) use starting::{Archives, Running};
 use uploading::{UPLOADS_MAX, Uploader};
 
 /// Minimum time between two checkpoints of a group in the archive.
@@ -73,33 +71,6 @@ const LISTINGS_MAX: usize = 2;
 const SEGMENTS_MAX: usize = 48;
 /// Segments of one log among them.
 const SEGMENTS_OF_LOG_MAX: usize = 12;
-
-/// Starts the passes and the backups. Both begin when the node knows the origin of its cluster, because that
-/// names the archive. `cache` is the directory for pieces that clients read.
-pub(super) fn start(
-    scheduler: &Scheduler,
-    config: ArchiveConfig,
-    storage: Arc<dyn Storage>,
-    cache: PathBuf,
-    requests: mpsc::Receiver<BackupRequest>,
-) -> Arc<ArchivedLogs> {
-    let archived = Arc::new(ArchivedLogs::default());
-    scheduler.node.set_archive_contents(Arc::<ArchivedLogs>::clone(&archived));
-    let (tasks, logs) = (scheduler.clone(), Arc::clone(&archived));
-    // It may wait long for a slow store. The lag of the archive shows that.
-    scheduler.node.spawn("archiving", Pace::OnDemand, async move {
-        let mut catalogue = tasks.node.watch_catalogue();
-        drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
-        mount_point::ask_cluster(&tasks, &config).await;
-        let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
-        tasks.node.set_archive(uploader.archive.clone());
-        // A task of their own, because one pass may take hours.
-        tasks.node.spawn("backups", Pace::Regular, Backups::new(uploader.clone()).run(requests));
-        uploader.open_reader(storage, cache).await;
-        Archiving::new(tasks, uploader).run().await;
-    });
-    archived
-}
 
 /// The task and its memory.
 struct Archiving {

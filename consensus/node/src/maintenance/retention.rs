@@ -43,11 +43,12 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
+use super::archiving::{Archives, Running};
 use super::full_groups::FullGroups;
 use super::limits::{Due, Limits};
 use super::removals::{Place, Proposed};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
-use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
+use crate::runtime::{NodeHandle, WhenDiskFull};
 
 /// A new leader has this long to list the archive. Then the records that it has not found there count as missing.
 const LISTING_TIME: Duration = Duration::from_secs(30);
@@ -55,7 +56,8 @@ const LISTING_TIME: Duration = Duration::from_secs(30);
 /// The task and its memory.
 pub(super) struct Retention {
     scheduler: Scheduler,
-    archived: Option<Arc<ArchivedLogs>>,
+    archives: Arc<Archives>,
+    archive: Option<Running>,
     limited: Selection<Limits>,
     rotation: Rotation,
     /// With an archive, every segment ends at this age.
@@ -78,14 +80,16 @@ struct Limited {
 impl Task for Retention {
     async fn run_pass(&mut self) {
         self.scheduler.removals.report_late(&self.scheduler.node);
+        self.follow_archive();
         let logs = self.limited();
         let node = self.scheduler.node.clone();
         if logs.is_empty() {
-            node.metrics().archive_lag_s.set(self.archived.as_ref().map(|_| 0));
+            node.metrics().archive_lag_s.set(self.archive.as_ref().map(|_| 0));
             return;
         }
         let now = node.cluster_time();
-        let (scheduler, archived) = (self.scheduler.clone(), self.archived.clone());
+        let scheduler = self.scheduler.clone();
+        let archived = self.archive.as_ref().map(|archive| Arc::clone(&archive.archived));
         let scanned = node.with_files(move |_, _| scan(logs, &scheduler, archived.as_deref(), now));
         let Ok(scanned) = scanned.await else { return };
         node.metrics().archive_lag_s.set(self.archive_lag_seconds(&scanned, now));
@@ -105,22 +109,30 @@ impl Task for Retention {
 }
 
 impl Retention {
-    pub(super) fn new(
-        scheduler: Scheduler,
-        archive: Option<&ArchiveConfig>,
-        archived: Option<Arc<ArchivedLogs>>,
-    ) -> Self {
-        let segment_ms = |archive: &ArchiveConfig| u64::try_from(archive.segment_age.as_millis()).ok();
+    pub(super) fn new(scheduler: Scheduler, archives: Arc<Archives>) -> Self {
         Self {
             scheduler,
-            archived,
+            archives,
+            archive: None,
             limited: Selection::new(),
             rotation: Rotation::default(),
-            archive_ms: archive.and_then(segment_ms),
-            when_disk_full: archive.map_or(WhenDiskFull::Refuse, |archive| archive.when_disk_full),
+            archive_ms: None,
+            when_disk_full: WhenDiskFull::Refuse,
             full: FullGroups::default(),
             unlisted_since: None,
         }
+    }
+
+    /// Takes the archive that the node uses now, for one pass.
+    fn follow_archive(&mut self) {
+        self.archive = self.archives.current();
+        let config = self.archive.as_ref().map(|archive| &archive.link.config);
+        let archive_ms = config.and_then(|config| u64::try_from(config.segment_age.as_millis()).ok());
+        if archive_ms != self.archive_ms {
+            self.limited = Selection::new();
+        }
+        self.archive_ms = archive_ms;
+        self.when_disk_full = config.map_or(WhenDiskFull::Refuse, |config| config.when_disk_full);
     }
 
     /// Begins a pass: has the groups with a full disk take checkpoints, and returns the led logs with limits.
@@ -152,6 +164,11 @@ impl Retention {
     /// Selects what to propose in this pass, removals first. Leaves out what other limits had made due.
     fn selected(&mut self, catalogue: &Catalogue, mut due: Vec<(Limited, Due)>) -> Vec<(Limited, Due)> {
         let ends_segment = |due: &Due| matches!(due, Due::SegmentEnd { .. });
+        let may_rely_on_archive = self
+            .archive
+            .as_ref()
+            .is_some_and(|archive| self.scheduler.node.may_rely_on(&archive.link, catalogue));
+        due.retain(|(_, due)| may_rely_on_archive || !matches!(due, Due::LocalStart(_) | Due::Gap { .. }));
         due.retain(|(limited, due)| {
             let channel = catalogue.channel_of(limited.log.generation);
             let current = channel.and_then(|channel| limits(catalogue, channel, self.archive_ms));

@@ -15,6 +15,9 @@ use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::keys::WrappedKey;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::ArchiveConfig;
+use crate::mutex::locked;
+
 /// Requests for backups that wait for their task. Further callers wait.
 const REQUESTS_MAX: usize = 64;
 /// The least time that a segment may take from its end into the archive.
@@ -38,14 +41,25 @@ pub(crate) struct BackupRequest {
     pub(crate) reply: oneshot::Sender<watch::Receiver<BackupProgress>>,
 }
 
-/// The handle's end.
+/// The archive that a node uses now.
+#[derive(Debug)]
+pub(crate) struct ArchiveInUse {
+    /// `None` without an archive.
+    pub(crate) link: Option<Arc<ArchiveLink>>,
+    /// The revision of the cluster settings that the node has applied.
+    pub(super) revision: u64,
+}
+
+/// The handle's end. Another configuration gets a new link and new tasks, so nothing is believed about another store.
 #[derive(Debug)]
 pub(crate) struct ArchiveLink {
-    pub(super) url: String,
+    pub(crate) config: ArchiveConfig,
     /// Both are set once the node knows the origin of its cluster.
     pub(super) archive: OnceLock<Archive>,
     pub(super) reader: OnceLock<ArchiveReader>,
     pub(super) backups: mpsc::Sender<BackupRequest>,
+    /// The tasks take it when they start.
+    requests: Mutex<Option<mpsc::Receiver<BackupRequest>>>,
     /// The age that a record may reach before the archive has it.
     pub(super) lag_max: Duration,
     pub(super) state: Mutex<ArchiveState>,
@@ -200,13 +214,28 @@ pub(crate) struct ArchiveState {
 }
 
 impl ArchiveLink {
-    /// The link to the store at `url`, and the requests for backups that it passes on. Segments end at
-    /// `segment_age`.
-    pub(crate) fn new(url: String, segment_age: Duration) -> (Self, mpsc::Receiver<BackupRequest>) {
+    pub(crate) fn new(config: ArchiveConfig) -> Arc<Self> {
         let (backups, requests) = mpsc::channel(REQUESTS_MAX);
-        let lag_max = segment_age.saturating_add(UPLOAD_TIME.max(segment_age / 4));
+        let lag_max = config.segment_age.saturating_add(UPLOAD_TIME.max(config.segment_age / 4));
+        let requests = Mutex::new(Some(requests));
         let (archive, reader, state, noted, leases, contents) = Default::default();
-        (Self { url, archive, reader, backups, lag_max, state, noted, leases, contents }, requests)
+        Arc::new(Self { config, archive, reader, backups, requests, lag_max, state, noted, leases, contents })
+    }
+
+    /// Lets the handle know what the archive has. Returns the requests for backups, but only to the first caller.
+    pub(crate) fn serve(&self, contents: Arc<dyn ArchiveContents>) -> Option<mpsc::Receiver<BackupRequest>> {
+        self.contents.get_or_init(|| contents);
+        locked(&self.requests).take()
+    }
+
+    /// Lets the handle use the store.
+    pub(crate) fn set_archive(&self, archive: Archive) {
+        self.archive.get_or_init(|| archive);
+    }
+
+    /// Lets clients read from the archive.
+    pub(crate) fn set_reader(&self, reader: ArchiveReader) {
+        self.reader.get_or_init(|| reader);
     }
 }
 

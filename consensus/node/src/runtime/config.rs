@@ -84,7 +84,8 @@ pub struct NodeConfig {
     pub observer: Option<Arc<dyn Observer>>,
     /// Metrics. They are updated from the beginning of the start, so that recovery can be watched.
     pub metrics: Arc<NodeMetrics>,
-    /// Where to archive segments and checkpoints, if anywhere.
+    /// Where to archive segments and checkpoints, if anywhere. [`NodeHandle::use_archive`](super::NodeHandle::use_archive)
+    /// changes it.
     pub archive: Option<ArchiveConfig>,
     /// The master keys, if any.
     pub encryption: Encryption,

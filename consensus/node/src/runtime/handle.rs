@@ -10,6 +10,7 @@
 //! Not here: how a node starts (`super::start`).
 
 mod archive;
+pub(super) mod archive_change;
 pub(super) mod archived_keys;
 mod files;
 pub(super) mod letters;
@@ -36,7 +37,7 @@ use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::{oneshot, watch};
 
-use super::archive_link::ArchiveLink;
+use super::archive_link::ArchiveInUse;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, LoadState, PeerViews};
 use super::cluster::recent_peers::RecentPeers;
@@ -83,7 +84,7 @@ pub(super) struct Shared {
     pub(super) uses: Mutex<BTreeSet<Generation>>,
     /// See [`NodeHandle::checked_letters`].
     pub(super) checked_letters: Mutex<BTreeMap<LogId, Arc<letters::CheckedLetters>>>,
-    pub(super) archive: Option<ArchiveLink>,
+    pub(super) archive: watch::Sender<ArchiveInUse>,
     pub(super) keys: KeyStore,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) outbox: Outbox,

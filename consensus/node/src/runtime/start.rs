@@ -34,7 +34,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::archive_link::ArchiveLink;
+use super::archive_link::{ArchiveInUse, ArchiveLink};
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::cluster_time::memory::Memory;
 use super::cluster::member_state::{Confirmed, LastReadiness, LoadState, PeerViews};
@@ -124,11 +124,7 @@ impl Wiring {
 }
 
 /// Recovers the data directory, and starts transport, threads and tasks. Blocks its thread.
-pub(crate) fn start(
-    config: &NodeConfig,
-    archive: Option<ArchiveLink>,
-    watchdog: Arc<Watchdog>,
-) -> Result<NodeHandle, StartError> {
+pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<NodeHandle, StartError> {
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
     config.fatal.writes_buffers_of(&engine);
@@ -169,7 +165,10 @@ pub(crate) fn start(
         time: wiring.time,
         uses: Mutex::default(),
         checked_letters: Mutex::default(),
-        archive,
+        archive: watch::Sender::new(ArchiveInUse {
+            link: config.archive.clone().map(ArchiveLink::new),
+            revision: 0,
+        }),
         keys,
         watchdog,
         outbox: Outbox::default(),

@@ -51,6 +51,8 @@ const WITH_NAME: u16 = 8;
 const WITH_MIRRORS: u16 = 9;
 /// The version of the catalogue of a cluster that encrypts.
 const WITH_KEYS: u16 = 10;
+/// The version of a catalogue that has had cluster settings, or a trial of them.
+const WITH_SETTINGS: u16 = 11;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -96,7 +98,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, or 10 with encryption; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, 10 with encryption, or 11 with cluster settings; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -137,6 +139,7 @@ impl Catalogue {
     /// | `revisions`       | list | generation (8), revision of its mode (8); ascending |
     /// | `unsettled`       | list | generation (8), list of partitions (4) that have not reported this revision; ascending |
     /// | `keys`            | list | from version 10 on, optional: see `docs/formats/raft-log.md` |
+    /// | `cluster_settings` | list | from version 11 on: see `docs/formats/raft-log.md` |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -188,12 +191,17 @@ impl Catalogue {
         if self.state_version() >= WITH_KEYS {
             out.put(&self.keys);
         }
+        if self.state_version() >= WITH_SETTINGS {
+            out.put(&*self.cluster_settings);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.keys.is_some() {
+        if self.cluster_settings.revision() > 0 {
+            WITH_SETTINGS
+        } else if self.keys.is_some() {
             WITH_KEYS
         } else if self.mirrors != Mirrors::default() {
             WITH_MIRRORS
@@ -223,7 +231,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_KEYS).contains(&version) {
+        if !(STATE_VERSION..=WITH_SETTINGS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -296,6 +304,9 @@ impl Catalogue {
         }
         if version >= WITH_KEYS {
             self.keys = from.get("keys")?;
+        }
+        if version >= WITH_SETTINGS {
+            self.cluster_settings = Arc::new(from.get("cluster_settings")?);
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use crate::access::AccessChange;
 use crate::channels::settings::{Setting, Settings};
 use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
+use crate::cluster::settings::SettingsChange;
 use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, Want};
 use crate::keys::KeyChange;
 use crate::mirrors::{MirrorChange, ModeReport};
@@ -160,6 +161,8 @@ encode_enum! {
         35 = ReportModes(reports: Vec<ModeReport>) since 2 => Member,
         /// Changes the keys of encryption at rest.
         36 = ChangeKeys(change: KeyChange) since 2 => Member,
+        /// Changes the cluster settings.
+        37 = ChangeSettings(change: SettingsChange) since 3 => Member,
     }
 }
 
@@ -195,7 +198,7 @@ impl MetaCommand {
 }
 
 /// The numbers of the commands that can have a cause.
-const AUDITED: [u8; 15] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33, 34, 36];
+const AUDITED: [u8; 16] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33, 34, 36, 37];
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

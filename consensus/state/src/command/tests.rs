@@ -77,6 +77,7 @@ mod keys;
 mod mirrored_logs;
 mod mirrors;
 mod queues;
+mod settings;
 mod transactions;
 mod versions;
 
@@ -88,6 +89,7 @@ fn golden() -> Vec<Golden> {
         keys::golden(),
         mirrored_logs::golden(),
         mirrors::golden(),
+        settings::golden(),
     ]
     .concat()
 }

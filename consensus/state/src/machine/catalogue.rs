@@ -34,6 +34,7 @@ use crate::access::{self, Acls};
 use crate::channels::settings::Settings;
 use crate::channels::{Channel, EndedGeneration, RecentEnds};
 use crate::cluster::events::{self, FailedDrill};
+use crate::cluster::settings::ClusterSettings;
 use crate::cluster::{BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
 use crate::command::{Audited, MetaCommand};
 use crate::groups::Claim;
@@ -102,6 +103,7 @@ pub struct Catalogue {
     pub(crate) mirrors: Mirrors,
     /// `None` if the cluster does not encrypt.
     pub(crate) keys: Option<Keys>,
+    pub(crate) cluster_settings: Arc<ClusterSettings>,
 }
 
 impl Catalogue {
@@ -161,6 +163,7 @@ impl Catalogue {
             name: None,
             mirrors: Mirrors::default(),
             keys: None,
+            cluster_settings: Arc::default(),
         }
     }
 
@@ -213,6 +216,7 @@ impl Catalogue {
             MetaCommand::ChangeAccess(change) => self.change_access(change),
             MetaCommand::DeleteChannels(generations) => Ok(self.delete_channels(generations)),
             MetaCommand::ChangeKeys(change) => self.change_keys(change),
+            MetaCommand::ChangeSettings(change) => self.change_settings(change),
             MetaCommand::MintProducer => self.mint_producer(),
             MetaCommand::ClaimConsumerGroups { group, above, names } => {
                 self.claim_consumer_groups(group, above, names)

@@ -21,6 +21,9 @@ use crate::names::ArchivedSegment;
 /// Suffix of the files in the cache.
 const SUFFIX: &str = ".piece";
 
+/// Each cache of a process numbers its files in a range of its own, with this many bits.
+const FILE_NUMBER_BITS: u32 = 40;
+
 /// A piece of an archived segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct PieceId {
@@ -58,6 +61,7 @@ impl Cache {
         storage: Arc<dyn Storage>,
         dir: PathBuf,
         bytes_max: u64,
+        predecessors: u32,
     ) -> Result<Self, ArchiveError> {
         let failed = |action| {
             let path = dir.clone();
@@ -69,7 +73,11 @@ impl Cache {
                 storage.remove(&dir.join(entry.name)).map_err(failed("empty"))?;
             }
         }
-        let state = State { files: LruCache::unbounded(), bytes: 0, newest: 0 };
+        let state = State {
+            files: LruCache::unbounded(),
+            bytes: 0,
+            newest: u64::from(predecessors) << FILE_NUMBER_BITS,
+        };
         Ok(Self { storage, dir, bytes_max, state: Mutex::new(state) })
     }
 

@@ -29,7 +29,8 @@ const NEXT_BYTES_MAX: usize = 2048;
 /// The link that begins a login, if the console has a client. It names the host to which the browser will return, so that
 /// this host sets the cookie.
 pub(super) fn address(caller: &HttpCaller, next: &str) -> Option<String> {
-    let origin = caller.state().sign_on.as_ref()?.redirect_uri().strip_suffix(RETURN_PATH)?;
+    let console = caller.state().sign_on.get()?;
+    let origin = console.redirect_uri().strip_suffix(RETURN_PATH)?;
     Some(format!("{origin}{}", link("oidc/begin", &[("next", next)])))
 }
 
@@ -83,8 +84,8 @@ pub(super) async fn finish(
     or_login_form(&shared, caller, finished).await
 }
 
-fn console(caller: &HttpCaller) -> Result<&Console, Problem> {
-    caller.state().sign_on.as_deref().ok_or_else(|| Problem::missing("page with this address"))
+fn console(caller: &HttpCaller) -> Result<Arc<Console>, Problem> {
+    caller.state().sign_on.get().ok_or_else(|| Problem::missing("page with this address"))
 }
 
 /// After a failure, the visitor can try again or use a password.

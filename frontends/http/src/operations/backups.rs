@@ -12,6 +12,7 @@ use serde::Serialize;
 use tidelog_archive::{Archive, ArchiveError, ArchiveId, Backup, BackupName, remote};
 use tidelog_broker::BrokerError;
 use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_server::Current;
 use tidelog_wire::ids::TimestampMs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -75,19 +76,21 @@ pub(crate) struct BackupContents {
 
 /// The store of a node, and what it has answered.
 pub(crate) struct BackupStore {
-    url: String,
+    url: Current<String>,
     known: Arc<Mutex<BackupCache>>,
 }
 
 #[derive(Default)]
 struct BackupCache {
+    /// The store that the other fields are about.
+    url: String,
     archive: Option<Archive>,
     list: Option<(Instant, Backups)>,
     complete: BTreeMap<BackupName, (Instant, BackupContents)>,
 }
 
 impl BackupStore {
-    pub(crate) fn new(url: String) -> Self {
+    pub(crate) fn new(url: Current<String>) -> Self {
         Self { url, known: Arc::default() }
     }
 }
@@ -96,7 +99,8 @@ impl BackupStore {
 pub(crate) async fn backups(caller: &HttpCaller) -> Result<Backups, Problem> {
     let broker = caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
-    let Some(store) = &caller.state().store else { return Ok(Backups::default()) };
+    let store = &caller.state().store;
+    let Some(url) = store.url.get() else { return Ok(Backups::default()) };
     let id = broker
         .identity()
         .zip(broker.origin())
@@ -104,18 +108,21 @@ pub(crate) async fn backups(caller: &HttpCaller) -> Result<Backups, Problem> {
     let id = id.ok_or_else(|| BrokerError::NotReady { what: "the catalogue".to_owned() })?;
     let listed = async {
         let mut known = Arc::clone(&store.known).lock_owned().await;
-        let (runtime, url) = (tokio::runtime::Handle::current(), store.url.clone());
+        let (runtime, url) = (tokio::runtime::Handle::current(), url.clone());
         // A directory as a store blocks its thread. The thread keeps the lock, so only one can hang.
         let listed = tokio::task::spawn_blocking(move || runtime.block_on(known.list(url, id)));
         listed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     };
     let late = |_| Err(format!("no answer within {} s", STORE_MAX.as_secs()));
     let listed = tokio::time::timeout(STORE_MAX, listed).await.unwrap_or_else(late);
-    listed.map_err(|reason| Refusal::Store { url: store.url.clone(), reason }.into())
+    listed.map_err(|reason| Refusal::Store { url, reason }.into())
 }
 
 impl BackupCache {
     async fn list(&mut self, url: String, id: ArchiveId) -> Result<Backups, ArchiveError> {
+        if self.url != url {
+            *self = Self { url: url.clone(), ..Self::default() };
+        }
         if let Some((_, list)) = self.list.as_ref().filter(|(at, _)| at.elapsed() < LIST_KEPT) {
             return Ok(list.clone());
         }

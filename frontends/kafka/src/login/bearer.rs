@@ -157,7 +157,8 @@ pub(super) async fn authenticate(
     let Some((identity, token)) = parse(message) else {
         return Ok(Err(misuse("a message without `auth=Bearer`")));
     };
-    let prefix = broker.access().tokens().map_or("", |tokens| tokens.user_prefix());
+    let tokens = broker.access().tokens();
+    let prefix = tokens.as_ref().map_or("", |tokens| tokens.user_prefix());
     let is_own =
         |user: &str| identity.is_empty() || identity == user || format!("{prefix}{identity}") == user;
     match broker.access().log_in_with_token(token).await {

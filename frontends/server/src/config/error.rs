@@ -17,12 +17,14 @@ pub enum Origin {
     File { path: PathBuf, line: usize },
     Variable(String),
     Flag(String),
+    Cluster,
 }
 
 impl fmt::Display for Origin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => write!(out, "default"),
+            Self::Cluster => write!(out, "cluster settings"),
             Self::Program => write!(out, "`Builder::set`"),
             Self::File { path, line } => write!(out, "{} line {line}", path.display()),
             Self::Variable(name) => write!(out, "environment variable {name}"),

@@ -175,7 +175,7 @@ settings! {
     access_admins_when_cut_off: bool = "access.admins_when_cut_off", "true", YES_NO;
     #[doc = "File with the users that a new cluster begins with, and the keys of their passwords. `tidelog cluster init` writes it. It has no effect after the cluster was founded, or with `--bootstrap`."]
     access_first_users: Option<PathBuf> = "access.first_users", "", Optional(FilePath);
-    #[doc = "OpenID Connect provider whose tokens log in Kafka clients and HTTP requests, exactly as in their claim `iss`. Its discovery document names the keys. Use the same `oidc` settings on every node. Empty: no tokens."]
+    #[doc = "OpenID Connect provider whose tokens log in Kafka clients and HTTP requests, exactly as in their claim `iss`. Its discovery document names the keys. It is a cluster setting. Empty: no tokens."]
     oidc_issuer: Option<String> = "oidc.issuer", "", Optional(ISSUER_URL);
     #[doc = "Value that the claim `aud` of a token must have. `oidc.issuer` needs it."]
     oidc_audience: Option<String> = "oidc.audience", "", Optional(TEXT);
@@ -259,7 +259,7 @@ settings! {
     segment_bytes: u64 = "segment_bytes", "128MiB", Bytes { min: 64 << 10, max: 4 << 30 };
     #[doc = "Size of the file that the node keeps on each of its disks, and gives up when that disk is full. Checkpoints and deletions then need this space. Lower it only for a short-lived node, such as that of a test."]
     reserve_bytes: u64 = "disk_reserve", "32MiB", Bytes { min: 1 << 20, max: 32 << 20 };
-    #[doc = "Object store for a copy of all segments and checkpoints, from which `tidelog restore` restores a lost cluster: `s3://BUCKET/FOLDER`, `az://CONTAINER/FOLDER`, `gs://BUCKET/FOLDER` or `file:///DIRECTORY`. Credentials come from the environment. Use the same on every node. Empty: no archive."]
+    #[doc = "Object store for a copy of all segments and checkpoints, from which `tidelog restore` restores a lost cluster: `s3://BUCKET/FOLDER`, `az://CONTAINER/FOLDER`, `gs://BUCKET/FOLDER` or `file:///DIRECTORY`. Credentials come from the environment. It is a cluster setting. Empty: no archive."]
     archive_url: Option<String> = "archive.url", "", Optional(STORE_URL);
     #[doc = "Minutes after which a segment ends, although it is not full, so that it gets into the archive. A restore may lack the records of this time."]
     archive_segment_minutes: u64 = "archive.segment_minutes", "60", Number { min: 1, max: 100_000 };
@@ -269,7 +269,7 @@ settings! {
     archive_cache: u64 = "archive.cache", "1GiB", Bytes { min: 64 << 20, max: 1 << 40 };
     #[doc = "Hours between two restore drills: a node restores an archived segment and compares it with the log. 0: only after a failed read."]
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };
-    #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. Use the same on every node."]
+    #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. It is a cluster setting."]
     archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);
     #[doc = "File with the master keys for encryption at rest, one on each line. `tidelog keys generate` makes one. Keep it on another disk than the records. A change needs no restart. Empty: none."]
     encryption_key_file: Option<PathBuf> = "encryption.key_file", "", Optional(FilePath);
@@ -299,7 +299,7 @@ settings! {
     stop_seconds: u64 = "stop_seconds", "20", Number { min: 1, max: 600 };
     #[doc = "Most channels, most consumer groups, and most subscriptions of share groups that have series of their own in the metrics of this node. The others share the label value `(other)`. Use the same on every node."]
     metrics_names_max: u64 = "metrics.names_max", "1000", Number { min: 0, max: 100_000 };
-    #[doc = "Address of a Confluent-compatible schema registry, such as `http://127.0.0.1:8081`. With it, the node shows and searches records of Avro, Protobuf and JSON Schema as JSON. Use the same on every node. Empty: none."]
+    #[doc = "Address of a Confluent-compatible schema registry, such as `http://127.0.0.1:8081`. With it, the node shows and searches records of Avro, Protobuf and JSON Schema as JSON. It is a cluster setting. Empty: none."]
     schemas_registry: Option<String> = "schemas.registry", "", Optional(HTTP_URL);
     #[doc = "Certificates of the authorities that the node trusts for that registry (PEM). Empty: those of the operating system."]
     schemas_ca: Option<PathBuf> = "schemas.ca", "", Optional(FilePath);
@@ -307,6 +307,8 @@ settings! {
     schemas_user: Option<String> = "schemas.user", "", Optional(USER);
     #[doc = "File whose first line is the password of that user. A new password needs no restart."]
     schemas_password_file: Option<PathBuf> = "schemas.password_file", "", Optional(FilePath);
+    #[doc = "Further addresses that `tidelog cluster config set` may give to `schemas.registry` or `oidc.issuer`, although the node then sends the password of the registry or the secret of the console there. The addresses in the node's own configuration need no entry."]
+    secret_addresses: BTreeSet<String> = "secrets.addresses", "", TEXTS;
     #[doc = "Folder with a file `NAME.properties` for each source of a mirror: its addresses, TLS and login. Each node needs the files. A change needs no restart. Empty: `sources` beside the configuration file, or else in the data directory."]
     mirror_sources: Option<PathBuf> = "mirror.sources", "", Optional(FilePath);
     #[doc = "Receiver for traces of sampled appends: the URL of OTLP over HTTP, such as `http://127.0.0.1:4318/v1/traces`. Needs a build with the feature `otlp`. Empty: no traces."]

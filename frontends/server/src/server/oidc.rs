@@ -10,17 +10,20 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use reqwest::Client;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
-use tidelog_broker::Broker;
+use tidelog_broker::{Broker, Tokens};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::replace_file;
 use tidelog_node::runtime::{Clock as _, SystemClock};
 use tidelog_oidc::{
     ANSWER_BYTES_MAX, Answer, Console, ConsoleSettings, Effect, Environment, Provider, Request,
 };
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
 
 use super::credentials::read_text;
 use super::error::ServerError;
 use super::http;
+use super::services::text;
 use crate::config::Settings;
 use crate::tokens::{NodeTokens, RETURN_PATH};
 
@@ -33,8 +36,29 @@ pub(super) struct Oidc {
     pub(super) console: Option<Arc<Console>>,
 }
 
-/// Lets the broker accept tokens.
+/// Lets the broker accept the tokens of these settings, and no others.
 pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<Oidc, ServerError> {
+    let oidc = build(settings, Some(settings.data_dir.join(STORED_KEYS)))?;
+    let tokens = |provider| -> Arc<dyn Tokens> { Arc::new(NodeTokens(provider)) };
+    broker.access().attach_tokens(oidc.provider.clone().map(tokens));
+    Ok(oidc)
+}
+
+/// Fetches the keys of the provider once, and stores nothing.
+pub(super) async fn try_provider(settings: &Settings) -> Result<(), String> {
+    let Some(provider) = build(settings, None).map_err(text)?.provider else { return Ok(()) };
+    let fetched = Notify::new();
+    tokio::select! {
+        () = fetched.notified() => {}
+        () = provider.keep_keys(|_| fetched.notify_one()) => {}
+    }
+    let failed =
+        |cause| Err(format!("it gets no keys of the issuer {}: {cause}", provider.settings().issuer));
+    provider.status().failure.map_or(Ok(()), failed)
+}
+
+/// `stored` is the file for the keys of the provider.
+fn build(settings: &Settings, stored: Option<PathBuf>) -> Result<Oidc, ServerError> {
     let Some((issuer, audience)) = settings.oidc_issuer.clone().zip(settings.oidc_audience.clone()) else {
         return Ok(Oidc::default());
     };
@@ -50,7 +74,7 @@ pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<Oidc, Serve
         })?,
         jwks_file: settings.oidc_jwks_file.clone(),
         secret_file: settings.oidc_secret_file.clone(),
-        stored: settings.data_dir.join(STORED_KEYS),
+        stored,
         clock: SystemClock::default(),
     };
     let rules = tidelog_oidc::Settings {
@@ -60,9 +84,8 @@ pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<Oidc, Serve
         user_prefix: settings.oidc_user_prefix.clone().unwrap_or_default(),
         roles_claim: settings.oidc_roles_claim.clone(),
     };
-    let stored = read_text(&OsStorage, &environment.stored).ok();
+    let stored = environment.stored.as_ref().and_then(|path| read_text(&OsStorage, path).ok());
     let provider = Arc::new(Provider::new(rules, Box::new(environment), stored.as_deref()));
-    broker.access().attach_tokens(Arc::new(NodeTokens(Arc::clone(&provider))));
     let key = super::random()?;
     let console =
         settings.oidc_client_id.clone().zip(settings.oidc_console_url.as_ref()).map(|(client_id, url)| {
@@ -78,9 +101,9 @@ pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<Oidc, Serve
 }
 
 impl Oidc {
-    /// Refreshes the keys until the node stops.
-    pub(super) fn keep_keys(self, broker: Arc<Broker>) {
-        let Some(provider) = self.provider else { return };
+    /// Refreshes the keys until the node stops, or the task is aborted.
+    pub(super) fn keep_keys(self, broker: Arc<Broker>) -> Option<AbortHandle> {
+        let provider = self.provider?;
         let refreshing = async move {
             let count = |has_succeeded: bool| {
                 broker.counts().oidc_refreshes.inc();
@@ -91,7 +114,7 @@ impl Oidc {
                 () = provider.keep_keys(count) => {}
             }
         };
-        tokio::spawn(refreshing.boxed());
+        Some(tokio::spawn(refreshing.boxed()).abort_handle())
     }
 }
 
@@ -100,7 +123,7 @@ struct NodeEnvironment {
     client: Client,
     jwks_file: Option<PathBuf>,
     secret_file: Option<PathBuf>,
-    stored: PathBuf,
+    stored: Option<PathBuf>,
     clock: SystemClock,
 }
 
@@ -137,7 +160,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn store(&self, keys: String) -> Effect<'_, ()> {
-        let path = self.stored.clone();
+        let Some(path) = self.stored.clone() else { return Box::pin(async { Ok(()) }) };
         let written = tokio::task::spawn_blocking(move || replace_file(&OsStorage, &path, keys.as_bytes()));
         Box::pin(async {
             written.await.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())

@@ -1,6 +1,6 @@
 //! Gives the broker the schemas of the registry at `schemas.registry`.
 //!
-//! The node only sends GET requests, and only while somebody reads records. So it starts without the registry, which
+//! The node only sends GET requests, and only while somebody reads records or changes the address. So it starts without the registry, which
 //! may keep its own data in this cluster.
 //!
 //! The password is read for each request, so a new one needs no restart. It goes only to the configured address:
@@ -22,11 +22,36 @@ use tidelog_wire::codes::ErrorText;
 use super::credentials::read_text;
 use super::error::ServerError;
 use super::http;
+use super::services::text;
 use crate::config::Settings;
 
-/// Does nothing without `schemas.registry`.
+/// Longest wait for the registry in a trial.
+const TRIAL_MAX: Duration = Duration::from_secs(10);
+
+/// Lets the broker use the registry of these settings, or none.
 pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<(), ServerError> {
-    let Some(url) = &settings.schemas_registry else { return Ok(()) };
+    let schemas = |registry| -> Arc<dyn Schemas> { Arc::new(NodeSchemas(Cache::new(registry))) };
+    broker.records().decode_with(registry(settings)?.map(schemas));
+    Ok(())
+}
+
+/// Asks for the first schema, as a search would. A registry without that schema passes too.
+pub(super) async fn try_registry(settings: &Settings) -> Result<(), String> {
+    let Some(registry) = registry(settings).map_err(text)? else { return Ok(()) };
+    let failed = |cause| format!("it gets no schemas from {}: {cause}", registry.url);
+    let Answer { status, body } = registry.get("/schemas/ids/1", TRIAL_MAX).await.map_err(failed)?;
+    let is_json = body.trim_ascii_start().starts_with(b"{");
+    match status {
+        200 | 404 if is_json => Ok(()),
+        401 | 403 => {
+            Err(failed(format!("status {status}; check `schemas.user` and `schemas.password_file`")))
+        }
+        _ => Err(failed(format!("status {status}, expected the JSON of a schema registry"))),
+    }
+}
+
+fn registry(settings: &Settings) -> Result<Option<HttpRegistry>, ServerError> {
+    let Some(url) = &settings.schemas_registry else { return Ok(None) };
     let login = settings.schemas_user.clone().zip(settings.schemas_password_file.clone());
     if let Some((_, path)) = &login {
         read_text(&OsStorage, path)?;
@@ -34,9 +59,7 @@ pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<(), ServerE
     let untrusted = |reason| ServerError::RegistryTls { reason };
     let client = http::client(Client::builder().no_proxy(), url, settings.schemas_ca.as_deref(), untrusted)?;
     let url = url.trim_end_matches('/').to_owned();
-    let registry = HttpRegistry { client, url, login, clock: SystemClock::default() };
-    broker.records().decode_with(Arc::new(NodeSchemas(Cache::new(registry))));
-    Ok(())
+    Ok(Some(HttpRegistry { client, url, login, clock: SystemClock::default() }))
 }
 
 #[derive(Debug)]

@@ -38,6 +38,7 @@ use super::ports::{self, Addresses};
 use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
 use super::run::{FrontEnds, Plan, Serving, Signals};
+use super::services::Services;
 use super::sources::SourceFiles;
 use super::{access, directory, limits, notices};
 use crate::Host;
@@ -137,9 +138,7 @@ pub(super) async fn start(
 
     let metrics = Arc::new(NodeMetrics::default());
     let broker = new_broker(settings, capacity, Arc::clone(&metrics));
-    #[cfg(feature = "schemas")]
-    super::schemas::attach(&broker, settings)?;
-    let oidc = super::oidc::attach(&broker, settings)?;
+    let (services, oidc) = Services::attach(configuration, &broker)?;
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     if let Some(credentials) = &prepared.admin_credentials {
         broker.access().attach_admin_certificate(credentials.clone());
@@ -162,7 +161,8 @@ pub(super) async fn start(
         credentials: prepared.credentials.clone(),
         kafka_credentials: prepared.host_credentials.clone(),
         admin_credentials: prepared.admin_credentials.clone(),
-        sign_on: oidc.console.clone(),
+        sign_on: services.sign_on.clone(),
+        archive_url: services.archive_url.clone(),
         stop: front_ends.stop.clone(),
     };
     let serve = |front_ends: &mut FrontEnds, Bound { name, connections_max, answer_bytes_max, serve, .. }| {
@@ -184,7 +184,7 @@ pub(super) async fn start(
         tracing::info!("recovery: {note}");
     }
     broker.attach(handle.clone());
-    oidc.keep_keys(Arc::clone(&broker));
+    services.follow_cluster(&broker, oidc);
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     tokio::spawn(keys.run(Arc::clone(&broker), signals.reloads.clone()).boxed());
     spawn_tasks(&broker, &handle, configuration);
@@ -391,7 +391,7 @@ fn node_config(
     })
 }
 
-fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
+pub(super) fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
     let Some(url) = &settings.archive_url else { return Ok(None) };
     Ok(Some(ArchiveConfig {
         url: url.clone(),

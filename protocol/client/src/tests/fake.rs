@@ -355,6 +355,7 @@ impl Node {
             | Request::Rebalance { .. }
             | Request::Balance(_)
             | Request::ClusterName { .. }
+            | Request::Config(_)
             | Request::SetCursor { .. }
             | Request::Cursors { .. }
             | Request::KeepNode { .. }

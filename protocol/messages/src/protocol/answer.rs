@@ -21,6 +21,7 @@ use super::keys::KeyAnswer;
 use super::mirrors::MirrorAnswer;
 use super::queues::QueueAnswer;
 use super::search::SearchAnswer;
+use super::settings::ConfigAnswer;
 use super::tokens::{TokenError, TokenLogin};
 use super::transactions::TransactionAnswer;
 use super::usage::UsageAnswer;
@@ -151,6 +152,8 @@ pub enum Answer {
     MasterKeys(Option<Vec<MasterKeyId>>),
     /// To `CopyKeysRequest::Chains`, in their order.
     KeyedChains(Vec<Chain>),
+    /// To `Config`.
+    Config(ConfigAnswer),
 }
 
 impl Answer {

@@ -232,6 +232,10 @@ enum_table! {
         SmallSocketBuffers => "small_socket_buffers",
         /// A node has repaired unreadable data several times.
         DiskFailing => "disk_failing",
+        /// Nodes use different values of a cluster setting, or different administrators.
+        SettingsDiffer => "settings_differ",
+        /// A node cannot use the cluster settings, for example because it lacks a secret.
+        SettingUnusable => "setting_unusable",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.

@@ -14,6 +14,7 @@ use super::keys::KeyRequest;
 use super::mirrors::MirrorRequest;
 use super::queues::QueueRequest;
 use super::search::SearchRequest;
+use super::settings::ConfigRequest;
 use super::transactions::TransactionRequest;
 use super::usage::UsageRequest;
 
@@ -133,6 +134,8 @@ pub enum Request {
     Keys(KeyRequest),
     /// Prepares a `Copy` into an encrypted channel.
     CopyKeys(CopyKeysRequest),
+    /// Shows or changes the cluster settings.
+    Config(ConfigRequest),
 }
 
 /// Most channels in one request.
@@ -274,6 +277,7 @@ impl Request {
             Self::Search(_) => "Search",
             Self::Mirror(_) => "Mirror",
             Self::Keys(_) => "Keys",
+            Self::Config(_) => "Config",
             Self::Transactions(request) => request.name(),
             Self::Queues(request) => request.name(),
             Self::AddZone { .. } => "AddZone",
@@ -316,6 +320,7 @@ impl Request {
             Self::Queues(request) => request.has_side_effects(),
             Self::Mirror(request) => request.has_side_effects(),
             Self::Keys(request) => request.has_side_effects(),
+            Self::Config(request) => request.has_side_effects(),
             // A producer id that no producer uses changes nothing.
             Self::InitProducer
             | Self::Metadata { .. }
@@ -340,6 +345,10 @@ impl Request {
     pub const fn is_repeatable(&self) -> bool {
         if let Self::Mirror(request) = self {
             return request.is_repeatable();
+        }
+        // A second revert would undo the first.
+        if let Self::Config(request) = self {
+            return !request.has_side_effects();
         }
         let changes_channel = matches!(
             self,

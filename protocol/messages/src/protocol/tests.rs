@@ -15,6 +15,7 @@ mod quotas;
 mod removal;
 mod samples;
 mod search;
+mod settings;
 mod tokens;
 mod transactions;
 
@@ -55,6 +56,7 @@ fn requests() -> Vec<Request> {
         copies::requests(),
         copy_keys::requests(),
         search::requests(),
+        settings::requests(),
         keys::requests(),
         mirrors::requests(),
         appends::requests(),
@@ -78,6 +80,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         copies::answers(),
         copy_keys::answers(),
         search::answers(),
+        settings::answers(),
         keys::answers(),
         mirrors::answers(),
         appends::answers(),

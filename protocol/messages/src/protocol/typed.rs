@@ -19,6 +19,7 @@ mod cluster;
 mod groups;
 mod mirrors;
 mod monitoring;
+mod settings;
 
 use bytes::Bytes;
 
@@ -28,6 +29,7 @@ pub use cluster::*;
 pub use groups::*;
 pub use mirrors::*;
 pub use monitoring::*;
+pub use settings::*;
 
 use super::{Answer, Outcome, Request, UnexpectedAnswer};
 

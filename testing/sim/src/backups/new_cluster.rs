@@ -83,6 +83,7 @@ pub fn restore(archive: Archive, name: &str, settings: &Settings) -> Result<Rest
         data_groups: 2,
         checkpoint_bytes: 1 << 20,
         little_memory: false,
+        has_cluster_settings: false,
         encryption: EncryptionSettings {
             from_start: settings.encryption.is_used(),
             ..settings.encryption.clone()

@@ -3,6 +3,7 @@
 //!
 //! Disks are the simulated disk of the engine. In encrypted runs, `scanner` looks at all that is written.
 
+pub mod configuration;
 pub mod network;
 pub mod observer;
 pub mod processes;

@@ -23,6 +23,8 @@ const FAILS_ONE_IN: u64 = 12;
 #[derive(Debug)]
 pub struct Store {
     objects: MemoryObjects,
+    /// Another store, which never fails. Only a cluster setting leads the nodes to it.
+    pub second: Arc<dyn Objects>,
     /// The nodes pass the writes to their disks through it as well.
     pub(crate) scanner: Arc<Scanner>,
     chance: Mutex<Chance>,
@@ -46,6 +48,7 @@ impl Store {
         let (calm, is_silent) = Default::default();
         Self {
             objects: MemoryObjects::new(),
+            second: Arc::new(MemoryObjects::new()),
             scanner: Arc::default(),
             chance: Mutex::new(chance),
             read_fails_one_in: FAILS_ONE_IN,

@@ -500,6 +500,9 @@ impl World {
         {
             keys.check_kept(&handle.catalogue())?;
         }
+        if let Some((operator, handle)) = self.cluster_settings.as_ref().zip(self.handle(node)) {
+            operator.check(&handle.catalogue())?;
+        }
         let last = entries.last().map_or(0, |committed| committed.index.get());
         let fields = [("node", node.get()), ("group", group.get()), ("index", last)];
         self.trace.note(self.schedule.now(), "applied", &fields);

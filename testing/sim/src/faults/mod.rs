@@ -3,6 +3,7 @@
 //! Not here: changes of the cluster by people, and permanent losses ([`operator`]).
 
 pub(crate) mod clocks;
+pub(crate) mod cluster_settings;
 pub(crate) mod copies;
 mod disks;
 pub(crate) mod focus;

@@ -9,6 +9,7 @@ mod backups;
 mod broker;
 mod bugs;
 mod clocks;
+mod cluster_settings;
 mod copies;
 mod denials;
 mod encrypted_archive;
@@ -105,6 +106,7 @@ impl Cluster {
         (settings.network.bytes_per_second, settings.network.lossy_node) = (None, None);
         (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
         settings.tolerates_pauses = true;
+        settings.has_cluster_settings = false;
         settings.scaling = ScalingSettings::default();
         settings.encryption = EncryptionSettings::default();
         let processes = Processes::new(chance.fork(1), settings.disk_micros);

@@ -14,7 +14,7 @@ use crate::tree::Tree;
 
 const SOURCE: &str = "broker/core/src/";
 /// The modules below `lib.rs`, from the lowest to the highest.
-const ORDER: [&str; 19] = [
+const ORDER: [&str; 20] = [
     "mutex",
     "effects",
     "error",
@@ -33,6 +33,7 @@ const ORDER: [&str; 19] = [
     "cluster",
     "mirrors",
     "keys",
+    "settings",
     "monitoring",
 ];
 /// These may use every module, and add methods to `Broker`.

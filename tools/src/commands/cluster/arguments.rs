@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
 use tidelog_wire::cluster_name::ClusterName;
 
+use super::config::Config;
 use super::init::Init;
 use super::install::Install;
 use super::raft_log::MoveRaftLog;
@@ -41,6 +42,10 @@ pub(crate) enum Cluster {
         /// The new name: 1 to 63 letters, digits, `.`, `_` and `-`.
         name: Option<ClusterName>,
     },
+    /// Shows, sets and reverts the settings of the archive, OIDC and the schema registry for all nodes.
+    ///
+    /// A change needs no restart. See docs/operations/cluster-settings.md.
+    Config(Config),
     /// Adds a node and waits until it is a member. The cluster then gives it its share of the load.
     ///
     /// With --dir it adds a node to a cluster that `tidelog up` created: it issues a certificate,

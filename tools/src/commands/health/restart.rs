@@ -38,7 +38,14 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
     );
     // A node starts without the provider, and only a restart can correct its settings.
     let is_of_provider = finding.kind == FindingKind::OidcKeysStale;
-    finding.level == Level::Healthy || is_of_provider || is_behind || fills_slowly || is_of_mirror
+    // Nodes disagree while their files change one after the other, and a restart gives a node its secret.
+    let is_of_files = matches!(finding.kind, FindingKind::SettingsDiffer | FindingKind::SettingUnusable);
+    finding.level == Level::Healthy
+        || is_of_files
+        || is_of_provider
+        || is_behind
+        || fills_slowly
+        || is_of_mirror
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! | `queues` | work queues that cannot go on, have dead letters or have lost jobs |
 //! | `mirrors` | copies that are halted, unproven or behind; sources that were written after a promotion |
 //! | `keys` | missing master keys, records that do not decrypt, stuck changes of keys |
+//! | `settings` | nodes that disagree about settings or administrators, or cannot use the settings |
 //! | `zones` | groups that need one zone |
 //! | `balance` | stuck splits and moves, uneven load, drained nodes |
 //!
@@ -36,6 +37,7 @@ mod nodes;
 mod queues;
 mod replicas;
 mod resources;
+mod settings;
 mod tasks;
 mod tokens;
 mod transactions;
@@ -64,6 +66,7 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
         queues::find,
         mirrors::find,
         keys::find,
+        settings::find,
         zones::find,
         balance::find,
     ] {

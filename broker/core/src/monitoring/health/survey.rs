@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::protocol::{
-    Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, OpenRecords,
-    Presence, ReplicaReport, ReplicaRole,
+    Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, NodeSettings,
+    OpenRecords, Presence, ReplicaReport, ReplicaRole,
 };
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_state::channels::{AUTO_COPIES, Channel};
@@ -38,6 +38,7 @@ pub(super) struct Survey<'a> {
     pub(super) queues: NodeQueues,
     pub(super) mirrors: KnownMirrors,
     pub(super) keys: Vec<(NodeId, KeyProblems)>,
+    pub(super) settings: Vec<(NodeId, NodeSettings)>,
     /// The most replicas that a channel of each group has asked for, as far as the cluster has nodes for them.
     pub(super) promised: BTreeMap<GroupId, usize>,
     /// What the leader of the meta group knows about the balance.
@@ -67,6 +68,7 @@ impl<'a> Survey<'a> {
             queues,
             mirrors: KnownMirrors::default(),
             keys: Vec::new(),
+            settings: Vec::new(),
             promised: promised_voters(catalogue),
             concerns: BalanceConcerns::default(),
             directories,

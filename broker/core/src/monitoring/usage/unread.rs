@@ -254,7 +254,7 @@ impl Monitoring<'_> {
             return;
         }
         let Ok(turn) = Arc::clone(turn).acquire_owned().await else { return };
-        let archive = self.context.attached().ok().and_then(|handle| handle.archive_reader().cloned());
+        let archive = self.context.attached().ok().and_then(|handle| handle.archive_reader());
         let (known, now) = (Arc::clone(&self.shared.usage.append_times.known), self.context.effects().now());
         let read = self.context.effects().blocking(async move {
             for backlog in backlogs {

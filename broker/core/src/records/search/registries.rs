@@ -20,7 +20,7 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
 impl Records<'_> {
     /// The nodes whose scans are `raw`. A node that does not answer may have a registry, so it is not among them.
     pub(super) async fn raw_nodes(self, search: &Search) -> BTreeSet<NodeId> {
-        if !depends_on_schemas(&search.filter) || self.shared.schemas.get().is_some() {
+        if !depends_on_schemas(&search.filter) || self.shared.schemas.lock().is_some() {
             return BTreeSet::new();
         }
         // This step scans nothing, and waits for neither a quorum nor an election.

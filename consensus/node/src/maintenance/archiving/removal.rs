@@ -81,6 +81,7 @@ impl Archiving {
         if channel.is_some_and(|channel| Limits::of(&catalogue, channel).is_locally_like(&limits))
             && removal.to >= least()
             && removal.is_allowed(&self.node, log)
+            && self.node.may_rely_on(&self.uploader.link, &catalogue)
         {
             let outcome = self.scheduler.propose(group, log, command).await;
             let proposed = Proposed { log, place: Place::Nodes, removal };

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::archived_logs::{ArchivedLogs, Copied};
 use super::keys;
-use crate::runtime::{ArchiveConfig, NodeHandle, ReplicaError};
+use crate::runtime::{ArchiveConfig, ArchiveLink, NodeHandle, ReplicaError};
 
 /// Segments that one node copies or reads back at the same time. Each needs about 32 MiB of memory.
 pub(super) const UPLOADS_MAX: usize = 3;
@@ -68,6 +68,7 @@ enum Inspected {
 #[derive(Clone)]
 pub(super) struct Uploader {
     pub(super) node: NodeHandle,
+    pub(super) link: Arc<ArchiveLink>,
     pub(super) config: Arc<ArchiveConfig>,
     pub(super) archive: Archive,
     pub(super) archived: Arc<ArchivedLogs>,
@@ -76,9 +77,10 @@ pub(super) struct Uploader {
 
 impl Uploader {
     /// `None` until the node knows the origin of its cluster.
-    pub(super) fn new(node: NodeHandle, config: ArchiveConfig, archived: Arc<ArchivedLogs>) -> Option<Self> {
+    pub(super) fn new(node: NodeHandle, link: Arc<ArchiveLink>, archived: Arc<ArchivedLogs>) -> Option<Self> {
+        let config = Arc::new(link.config.clone());
         let archive = Archive::new(Arc::clone(&config.objects), node.archive_id()?);
-        Some(Self { node, config: Arc::new(config), archive, archived, locks: SegmentLocks::default() })
+        Some(Self { node, link, config, archive, archived, locks: SegmentLocks::default() })
     }
 
     /// Runs `work` where it may block its thread, until the node stops.
@@ -98,10 +100,13 @@ impl Uploader {
     }
 
     /// Lets clients read from the archive. Without its cache the node still serves all other records.
-    pub(super) async fn open_reader(&self, storage: Arc<dyn Storage>, cache: PathBuf) {
+    pub(super) async fn open_reader(&self, storage: Arc<dyn Storage>, cache: PathBuf, predecessors: u32) {
         let (archive, bytes) = (self.archive.clone(), self.config.cache_bytes);
-        match self.blocking(async move { Ok(ArchiveReader::new(archive, storage, cache, bytes)?) }).await {
-            Ok(reader) => self.node.set_archive_reader(reader),
+        match self
+            .blocking(async move { Ok(ArchiveReader::after(predecessors, archive, storage, cache, bytes)?) })
+            .await
+        {
+            Ok(reader) => self.link.set_reader(reader),
             Err(ReplicaError::Stopping) => {}
             Err(error) => {
                 tracing::error!(%error, "this node cannot read records from the archive until its next start");

@@ -2,7 +2,6 @@
 //!
 //! Not here: the work on the archive (`crate::maintenance`).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
@@ -14,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::NodeHandle;
 use crate::mutex::locked;
-use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Moment, Noted};
+use crate::runtime::archive_link::{ArchiveState, BackupRequest, Leases, Moment, Noted};
 use crate::runtime::threads::apply_queue::ApplyInput;
 
 /// How long a request waits for the end of its step.
@@ -29,21 +28,27 @@ impl NodeHandle {
 
     /// The store that this node archives to. `None` without an archive.
     #[must_use]
-    pub fn archive_url(&self) -> Option<&str> {
-        self.shared.archive.as_ref().map(|archive| archive.url.as_str())
+    pub fn archive_url(&self) -> Option<String> {
+        self.archive_link().map(|link| link.config.url.clone())
     }
 
-    /// Reads records that only the archive has. `None` without an archive, and for a moment after the start.
+    /// Whether this node archives.
     #[must_use]
-    pub fn archive_reader(&self) -> Option<&ArchiveReader> {
-        self.shared.archive.as_ref()?.reader.get()
+    pub fn has_archive(&self) -> bool {
+        self.shared.archive.borrow().link.is_some()
+    }
+
+    /// Reads records that only the archive has. `None` without an archive, and for a moment after the start or a change.
+    #[must_use]
+    pub fn archive_reader(&self) -> Option<ArchiveReader> {
+        self.archive_link()?.reader.get().cloned()
     }
 
     /// The state of the archive, for the logs that this node leads. `None` without an archive.
     #[must_use]
     pub fn archive_report(&self) -> Option<ArchiveReport> {
-        let (archive, ArchiveState { failing, passed, unreadable, .. }) =
-            (self.shared.archive.as_ref()?, self.archive_state(|state| state.clone())?);
+        let archive = self.archive_link()?;
+        let ArchiveState { failing, passed, unreadable, .. } = locked(&archive.state).clone();
         let failed = self.failed_drills().into_iter().max_by_key(|(_, drill)| drill.time);
         let failed = failed.map(|(log, FailedDrill { time, text, .. })| Drill {
             time,
@@ -51,7 +56,7 @@ impl NodeHandle {
             log: Some(log),
         });
         Some(ArchiveReport {
-            url: archive.url.clone(),
+            url: archive.config.url.clone(),
             lag_seconds: self.shared.metrics.archive_lag_s.get(),
             lag_seconds_max: archive.lag_max.as_secs(),
             failing: failing.map(|(since, error)| (since.seen_from(self.moment()), error)),
@@ -74,7 +79,7 @@ impl NodeHandle {
 
     /// Reads or changes the state of the archive. `None` without an archive.
     pub(crate) fn archive_state<T>(&self, visit: impl FnOnce(&mut ArchiveState) -> T) -> Option<T> {
-        Some(visit(&mut locked(&self.shared.archive.as_ref()?.state)))
+        self.archive_link().map(|link| visit(&mut locked(&link.state)))
     }
 
     /// The failed drills of the logs that this node leads, unless a trim or retention has removed their records.
@@ -87,23 +92,9 @@ impl NodeHandle {
         catalogue.failed_drills().filter(counts).map(|(log, drill)| (log, drill.clone())).collect()
     }
 
-    /// Lets [`NodeHandle::holds`] know what the archive has.
-    pub(crate) fn set_archive_contents(&self, contents: Arc<dyn ArchiveContents>) {
-        let is_first =
-            self.shared.archive.as_ref().is_some_and(|archive| archive.contents.set(contents).is_ok());
-        debug_assert!(is_first, "a node starts to archive once");
-    }
-
     /// Reads or changes the leases of running backups, at the time of the monotonic clock. `None` without an archive.
     pub(crate) fn leases<T>(&self, visit: impl FnOnce(&mut Leases, Duration) -> T) -> Option<T> {
-        let mut leases = locked(&self.shared.archive.as_ref()?.leases);
-        Some(visit(&mut leases, self.clock().now()))
-    }
-
-    /// Lets clients read from the archive.
-    pub(crate) fn set_archive_reader(&self, reader: ArchiveReader) {
-        let is_first = self.shared.archive.as_ref().is_some_and(|archive| archive.reader.set(reader).is_ok());
-        debug_assert!(is_first, "a node with an archive opens one reader");
+        self.archive_link().map(|link| visit(&mut locked(&link.leases), self.clock().now()))
     }
 
     /// Copies the state of `group`, as this node has applied it, and returns its last entry. The step of the backup
@@ -118,7 +109,7 @@ impl NodeHandle {
 
     /// Reads or changes the copies for backups. `None` without an archive.
     pub(crate) fn noted<T>(&self, visit: impl FnOnce(&mut Noted) -> T) -> Option<T> {
-        Some(visit(&mut locked(&self.shared.archive.as_ref()?.noted)))
+        self.archive_link().map(|link| visit(&mut locked(&link.noted)))
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead
@@ -131,7 +122,7 @@ impl NodeHandle {
         actor: Option<String>,
     ) -> Option<BackupProgress> {
         self.leases(|leases, now| leases.renew(step.token, now));
-        let (archive, executor) = (self.shared.archive.as_ref()?, &self.shared.executor);
+        let (archive, executor) = (self.archive_link()?, &self.shared.executor);
         let (reply, replied) = oneshot::channel();
         let begun = async {
             archive.backups.send(BackupRequest { step, keep_ms, actor, reply }).await.ok()?;

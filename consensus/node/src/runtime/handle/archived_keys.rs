@@ -136,17 +136,13 @@ impl NodeHandle {
         Ok(Some(ArchivedKeys { missing, deleted, plain_deleted, backups }))
     }
 
-    /// Lets the handle use the store.
-    pub(crate) fn set_archive(&self, archive: Archive) {
-        let is_first = self.shared.archive.as_ref().is_some_and(|link| link.archive.set(archive).is_ok());
-        debug_assert!(is_first, "a node starts to archive once");
-    }
-
-    fn archive(&self) -> Result<Option<&Archive>, ObjectError> {
-        let Some(link) = &self.shared.archive else { return Ok(None) };
-        let starting =
-            || ObjectError::Unavailable { object: link.url.clone(), said: "the node is starting".to_owned() };
-        link.archive.get().map(Some).ok_or_else(starting)
+    fn archive(&self) -> Result<Option<Archive>, ObjectError> {
+        let Some(link) = self.archive_link() else { return Ok(None) };
+        let starting = || ObjectError::Unavailable {
+            object: link.config.url.clone(),
+            said: "the node is starting".to_owned(),
+        };
+        link.archive.get().cloned().map(Some).ok_or_else(starting)
     }
 }
 

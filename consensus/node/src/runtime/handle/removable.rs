@@ -142,8 +142,12 @@ impl NodeHandle {
     /// The holds on the records of a log that this node leads.
     pub(crate) fn holds(&self, reader: &LogReader) -> Holds {
         let (log, start) = (reader.log(), reader.start());
-        let contents = self.shared.archive.as_ref().map(|archive| archive.contents.get());
-        let archived = contents.map(|known| known.map_or(start, |known| known.safe_until(log, start)));
+        // Settings that the node has not applied yet may give it an archive.
+        let may_get_archive = !self.has_applied_settings(&self.catalogue());
+        let archived = match self.archive_link() {
+            Some(link) => Some(link.contents.get().map_or(start, |known| known.safe_until(log, start))),
+            None => may_get_archive.then_some(start),
+        };
         let mut holds = Holds::of(reader, archived);
         holds.gaps = self.readers().mirror_marks(log).unwrap_or_default().gaps;
         holds.all.extend(self.holds_of_queues(log).into_iter().flatten().flatten());
@@ -173,7 +177,7 @@ impl NodeHandle {
     /// The holds on the archived segments of a log that this node leads, by the last listing of the backups.
     pub(crate) fn holds_in_archive(&self, log: LogId) -> Holds {
         let mut holds = Holds { all: Vec::new(), end: ENDLESS, gaps: Gaps::default() };
-        let Some(archive) = &self.shared.archive else { return holds };
+        let Some(archive) = self.archive_link() else { return holds };
         let backups = archive.contents.get().and_then(|known| known.backups_of(log));
         if backups.is_none() {
             holds.add(Holder::UnknownBackup, None, Offset::ZERO..ENDLESS);

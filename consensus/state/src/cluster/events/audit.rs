@@ -44,6 +44,9 @@ impl Catalogue {
             MetaCommand::ForgetNode { node } => (EventKind::Member, change.node(*node, "removed")),
             MetaCommand::ChangeBalance(balance) => (EventKind::Member, change.balance(*balance)),
             MetaCommand::NameCluster { .. } => (EventKind::Member, change.name()),
+            MetaCommand::ChangeSettings(_) => {
+                (EventKind::Member, self.cluster_settings.changes_since(&before.cluster_settings))
+            }
             MetaCommand::AddZone { zone } => (EventKind::Member, change.zone(zone, "added")),
             MetaCommand::RemoveZone { zone } => (EventKind::Member, change.zone(zone, "removed")),
             MetaCommand::AcknowledgeLoss { number } => (EventKind::Loss, change.acknowledged(*number)),

@@ -217,7 +217,7 @@ fn archive(health: &Health) -> Markup {
         Text("Last drill"),
         Text("Store"),
     ];
-    let blank = "No node reports an archive, so the records are only on the nodes. To get one, set `archive.url` on every node.";
+    let blank = "No node reports an archive, so the records are only on the nodes. To get one, run `tidelog cluster config set archive.url=URL`.";
     html! {
         (section("Archive", "In a drill, a node restores a segment from the archive and compares it."))
         (table("Archive", &columns, &rows, blank))
