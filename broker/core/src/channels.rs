@@ -296,7 +296,10 @@ impl Channels<'_> {
         name: &str,
         asked: Option<Generation>,
     ) -> Result<Generation, BrokerError> {
-        self.context.check_channel(Operation::Delete, name)?;
+        // Only a new audit log replaces a lost one. The permission to configure it is that of administrators.
+        let is_lost_audit_log = catalogue.names_audit_log(name) && catalogue.has_lost_audit_log();
+        let needed = if is_lost_audit_log { Operation::AlterConfigs } else { Operation::Delete };
+        self.context.check_channel(needed, name)?;
         let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
         check_generation(asked, catalogue.channel(name).ok_or_else(unknown)?.generation)
     }
@@ -310,6 +313,7 @@ impl Channels<'_> {
         if let Err(mirrored) = crate::place::check_not_mirrored(&handle.catalogue(), log.generation) {
             return handle.log_start(log).filter(|start| to <= *start).ok_or(mirrored);
         }
+        self.context.check_change()?;
         handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
         let command = Command::Log { log, command: LogCommand::SetLogStart { start: to } };
@@ -321,7 +325,7 @@ impl Channels<'_> {
         };
         if let Some(verb) = verb.filter(|_| to > before) {
             let text = format!("{verb} the offsets {before}..{to} in {}", handle.describe_log(log));
-            self.context.note_event(EventKind::Trim, text);
+            self.context.record_event(EventKind::Trim, text).await;
         }
         match outcome? {
             Outcome::LogStartSet { start } => Ok(start),
@@ -377,7 +381,7 @@ pub fn epoch_base_at(now: TimestampMs) -> i32 {
     i32::try_from(seconds).map_or(BASE_MAX, |seconds| seconds.min(BASE_MAX))
 }
 
-fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerError> {
+pub(crate) fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerError> {
     const VERSION: u128 = 0xf << 76;
     const VARIANT: u128 = 0b11 << 62;
     let number = random

@@ -8,12 +8,16 @@
 //! | `permissions`, `rules` | whether the caller may do something |
 //! | `refusals`, `throttle` | logs refused requests at a limited rate |
 //! | `catalogue` | confirms and changes the catalogue; events |
+//! | `auditing`, `activity`, `pace` | what the audit log learns about the caller |
 //! | `connections` | the open connections of all clients, and what each fetches |
 //! | `logs` | whether this node leads a log, and may read it |
 
+pub(crate) mod activity;
+mod auditing;
 mod catalogue;
 pub(crate) mod connections;
 mod logs;
+mod pace;
 mod permissions;
 mod refusals;
 pub(crate) mod rules;
@@ -37,6 +41,7 @@ use crate::effects::{Deadline, Effects, Later};
 use crate::error::{BrokerError, not_ready};
 use crate::fairness::{Budget, Budgets, FairPermit, FairSemaphore, InUse, Limit};
 use crate::limits::Limits;
+pub(crate) use auditing::WAITING_FOR_TENANTS_MAX;
 pub(crate) use catalogue::CURRENT_MAX;
 pub(crate) use logs::Statuses;
 use rules::Caller;
@@ -56,6 +61,7 @@ pub struct Context {
     pub(crate) certificate: Option<CertificateId>,
     /// Its connection to this node, if it has one of its own.
     connection: OnceLock<Arc<connections::OpenConnection>>,
+    accessed: auditing::Accessed,
 }
 
 /// What all contexts of a node share.
@@ -70,6 +76,7 @@ struct Shared {
     budgets: Budgets,
     handle: OnceLock<NodeHandle>,
     refusals: Throttle,
+    auditing: auditing::Auditing,
     connections: connections::Connections,
     stopping: watch::Sender<bool>,
 }
@@ -102,13 +109,23 @@ impl Context {
             budgets: Budgets::new(Arc::clone(&effects.clock)),
             handle: OnceLock::new(),
             refusals: Throttle::default(),
+            auditing: auditing::Auditing::default(),
             connections: connections::Connections::default(),
             stopping: watch::Sender::new(false),
             effects,
         });
         let (caller, owner) = (Caller::Unlimited, Owner::NODES);
         let connection = OnceLock::new();
-        Self { shared, caller, principal: None, owner, address: None, certificate: None, connection }
+        Self {
+            shared,
+            caller,
+            principal: None,
+            owner,
+            address: None,
+            certificate: None,
+            connection,
+            accessed: auditing::Accessed::default(),
+        }
     }
 
     /// The context of another caller on this node. Without a `principal`, that is the node itself.
@@ -127,7 +144,16 @@ impl Context {
             Caller::new(client.clone(), attributes, self.is_admin(client))
         });
         let owner = principal.as_ref().map_or(Owner::NODES, Owner::of);
-        Arc::new(Self { shared, caller, principal, owner, address, certificate, connection: OnceLock::new() })
+        Arc::new(Self {
+            shared,
+            caller,
+            principal,
+            owner,
+            address,
+            certificate,
+            connection: OnceLock::new(),
+            accessed: auditing::Accessed::default(),
+        })
     }
 
     /// The context of an observer on this node.
@@ -140,6 +166,7 @@ impl Context {
             address: None,
             certificate: None,
             connection: OnceLock::new(),
+            accessed: auditing::Accessed::default(),
         })
     }
 

@@ -253,6 +253,21 @@ pub enum BrokerError {
     )]
     OverQuota { node: NodeId, seconds: u64 },
     #[error(
+        "E2870 `__tidelog_audit` is the audit log, which no client may create, write, trim, grow or delete; nothing was done: \
+         administrators can set its `retention.ms` to one day or more"
+    )]
+    AuditLogProtected,
+    #[error(
+        "E2871 {principal} has made too many changes on node {node}, expected at most 10 a second after the first 1,000; nothing \
+         was changed: repeat the request in {after_ms} ms"
+    )]
+    TooManyChanges { principal: Principal, node: NodeId, after_ms: u32 },
+    #[error(
+        "E2872 {waiting} changes wait for the audit log, so it takes no more of this client; nothing was changed: repeat the \
+         request later, and let an operator run `tidelog health`"
+    )]
+    AuditLogBehind { waiting: u64 },
+    #[error(
         "E2171 the password of user `{name}` was set in cluster {found}, and those of the users here in cluster {expected}, so \
          a login would reveal that the user exists; nothing was changed: set a new password, or remove all users here and \
          repeat the restore"
@@ -388,6 +403,11 @@ impl BrokerError {
             }
             Self::ChannelExists { .. } => (ErrorCode::ChannelExists, Retry::Never),
             Self::OverQuota { .. } => (ErrorCode::Busy { retry_after_ms: 0 }, Retry::Here { after_ms: 0 }),
+            Self::AuditLogProtected => (ErrorCode::Unauthorized, Retry::Never),
+            Self::TooManyChanges { after_ms, .. } => {
+                (ErrorCode::Busy { retry_after_ms: *after_ms }, Retry::Here { after_ms: *after_ms })
+            }
+            Self::AuditLogBehind { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: 1_000 }),
             Self::UserExists { .. } | Self::OtherSalt { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::InvalidRequest { .. }
             | Self::ReservedName { .. }

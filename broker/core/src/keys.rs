@@ -82,7 +82,7 @@ impl Keys<'_> {
             self.context.check_cluster(Operation::Describe)?;
         }
         let (handle, within) = (self.context.open()?, self.context.retry_time());
-        let (keyring, cause) = (handle.keyring(), || handle.cause(self.context.actor()));
+        let (keyring, cause) = (handle.keyring(), || self.context.cause(handle));
         Ok(match request {
             KeyRequest::Enable { master } => KeyAnswer::Done(keyring.enable(master, cause(), within).await?),
             KeyRequest::Rotate { to } => {
@@ -119,7 +119,7 @@ impl Keys<'_> {
         if let Some(working) = self.complete_archive(handle).await {
             return Ok(working);
         }
-        keyring.retire(master, handle.cause(self.context.actor()), within).await?;
+        keyring.retire(master, self.context.cause(handle), within).await?;
         Ok(KeyAnswer::Done(master))
     }
 

@@ -20,7 +20,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `requests` | passes each request of the native protocol to its feature |
-//! | `monitoring` | the health verdict, usage, events, the page for Prometheus |
+//! | `monitoring` | the health verdict, usage, events, the audit log, the page for Prometheus |
 //! | `keys` | enables encryption at rest; rotates, shows and retires its master keys |
 //! | `mirrors` | passes requests to the service that copies other clusters |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
@@ -151,6 +151,7 @@ struct Features {
     channels: Arc<channels::Shared>,
     transactions: Arc<transactions::Shared>,
     records: Arc<records::Shared>,
+    audit: Arc<monitoring::audit::Writer>,
     groups: Arc<groups::Shared>,
     queues: Arc<queues::Shared>,
     mirrors: Arc<mirrors::Shared>,
@@ -175,6 +176,7 @@ impl Features {
         let forwarding = Arc::new(forwarding::Shared::new(&own, local));
         let access = Arc::new(access::Shared::new(&forwarding));
         let records = Arc::new(records::Shared::new(&own, of_appends, &forwarding, &channels, &transactions));
+        let audit = Arc::new(monitoring::audit::Writer::new(&own, &records));
         let groups = Arc::new(groups::Shared::new(of_groups, &transactions));
         let queues = Arc::new(queues::Shared {
             channels: Arc::clone(&channels),
@@ -205,6 +207,7 @@ impl Features {
             channels,
             transactions,
             records,
+            audit,
             groups,
             queues,
             mirrors,
@@ -258,6 +261,17 @@ impl Broker {
         self.features.queues.attach(&handle);
         handle.serve_brokers(requests::service(Arc::downgrade(&self.features)));
         self.set_handle(handle);
+    }
+
+    /// Starts to write the audit log. Call it once, after [`Broker::attach`]. Unless the node `creates` the audit log, it takes
+    /// part only once another node has done that.
+    pub fn start_audit_log(&self, creates: bool) {
+        self.features.audit.start(creates);
+    }
+
+    /// Writes the logins, refusals and accesses that only this node knows, before it stops. Gives up after a second.
+    pub async fn flush_audit_log(&self) {
+        self.features.audit.flush().await;
     }
 
     /// From now on, `service` answers the requests about mirrors. A second call changes nothing.

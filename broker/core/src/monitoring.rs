@@ -7,6 +7,7 @@
 //! | `events` | the list of events; acknowledging losses |
 //! | `metrics_page` | the page for Prometheus |
 
+pub(crate) mod audit;
 mod events;
 mod health;
 mod metrics_page;

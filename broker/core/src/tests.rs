@@ -1,6 +1,7 @@
 //! Scenarios over a real node. Rules that need no node have their tests beside them.
 
 mod access;
+mod audit;
 mod budgets;
 mod certificates;
 mod checks;

@@ -65,8 +65,9 @@ use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::moving::move_to;
 use tidelog_engine::storage::{Storage, create_dir_durably, is_gone, parent};
+use tidelog_state::audit::is_audit_log;
 use tidelog_state::machine::ApplyError;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, TimestampMs};
 
 use evidence::{Condition, ReplicaEvidence};
 use intact::{Reach, unless_damaged};
@@ -294,7 +295,7 @@ fn recover_groups(
     state: State,
 ) -> Result<Loss, RecoverError> {
     let mut loss = state.loss(engine)?;
-    let newest = engine.logs_on_disk()?.into_iter().map(|log| log.generation).max();
+    let newest = newest_generation(engine)?;
     let listed = storage.list(dir).map_err(|source| OpenError::Io {
         path: dir.to_path_buf(),
         action: "list",
@@ -433,4 +434,10 @@ fn open(
     (state.is_whole, state.continuing) = (is_whole, continuing);
     state.intact = intact.iter().map(|known| known.group).collect();
     Ok((engine, state))
+}
+
+/// The newest generation of a client's channel that has files here.
+fn newest_generation(engine: &Engine) -> Result<Option<Generation>, RecoverError> {
+    let generations = engine.logs_on_disk()?.into_iter().map(|log| log.generation);
+    Ok(generations.filter(|generation| !is_audit_log(*generation)).max())
 }

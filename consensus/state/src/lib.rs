@@ -16,6 +16,7 @@
 //! | [`cluster`] | nodes, zones, raft groups, events | |
 //! | [`channels`] | generations and settings | |
 //! | [`access`] | users, permissions, quotas, revocations | |
+//! | [`audit`] | the changes that wait for the audit log | |
 //! | [`keys`] | the wrapped keys of each channel | the key of each log |
 //! | [`logs`] | producer ids | records, producers, cursors |
 //! | [`groups`] | the raft group of each consumer group | offsets and members |
@@ -30,6 +31,7 @@
 
 pub mod access;
 pub mod archived;
+pub mod audit;
 pub mod channels;
 pub mod checkpoint;
 pub mod cluster;

@@ -25,7 +25,7 @@ pub(crate) use checks::{known, needed, refuse_old};
 
 /// The newest apply version that this release supports. It includes the bytes that compaction writes
 /// ([`tidelog_wire::records::retain`]).
-pub const APPLY_VERSION: u16 = 2;
+pub const APPLY_VERSION: u16 = 3;
 
 /// The apply version of every new cluster. It never changes: the first nodes may run different
 /// releases, and each node writes the first checkpoints by itself. An entry raises a group's
@@ -37,6 +37,9 @@ pub const TRANSACTIONS_VERSION: u16 = 2;
 
 /// The apply version that introduced rules that deny, or name a role or a range of addresses.
 pub const DENIALS_VERSION: u16 = 2;
+
+/// The apply version that introduced the audit log, and the addresses of clients in entries.
+pub const AUDIT_VERSION: u16 = 3;
 
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;

@@ -167,6 +167,7 @@ impl Logins {
     /// Logs why a token is refused.
     fn logged(&self, from: IpAddr, login: Result<TokenLogin, TokenError>) -> Result<TokenLogin, TokenError> {
         login.inspect_err(|reason| {
+            self.clients.note_failed_login(from, None, &reason.to_string());
             if let Some(hidden) = self.failures.next() {
                 tracing::warn!(%from, %reason, hidden, "a login at admin HTTP has failed");
             }

@@ -299,6 +299,8 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
         Err(End::Broken(error)) => report_broken(&shared, from, &error),
         Err(End::Denied(reason)) => {
             shared.observer.counts().kafka_logins_failed.inc();
+            let user = if let Denied::WrongPassword { user } = &reason { Some(user.as_str()) } else { None };
+            shared.clients.note_failed_login(from.ip(), user, &reason.to_string());
             if let Some(hidden) = shared.denials.next() {
                 tracing::warn!(%from, %reason, hidden, "a Kafka client could not log in");
             }

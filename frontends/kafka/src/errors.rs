@@ -228,6 +228,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::Mirrored { .. } | BrokerError::ReadOnly { .. } | BrokerError::Mirror(_) => {
             ErrorCode::POLICY_VIOLATION
         }
+        BrokerError::AuditLogProtected => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         BrokerError::ReservedName { .. } => ErrorCode::INVALID_TOPIC_EXCEPTION,
         BrokerError::ConsumersActive { .. } | BrokerError::QueuesInUse { .. } => ErrorCode::NON_EMPTY_GROUP,
         BrokerError::Denied { kind, .. } => match kind {
@@ -258,6 +259,8 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::TooManyKeys { .. }
         | BrokerError::PartlyAppended { .. }
         | BrokerError::RetryUnverified { .. }
+        | BrokerError::TooManyChanges { .. }
+        | BrokerError::AuditLogBehind { .. }
         | BrokerError::OverQuota { .. } => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }

@@ -1,11 +1,13 @@
 //! The settings in which the nodes of a test differ from those of a user.
 //!
 //! With the defaults, each new node writes 96 MiB of zeros. And a node that gets no processor for
-//! 250 ms loses its leaderships, in the middle of a test that is about something else.
+//! 250 ms loses its leaderships, in the middle of a test that is about something else. The audit log has
+//! files and writes of its own, which a test of other channels would have to tell from its own.
 
 use std::process::Command;
 
-const SMALL_FILES: [(&str, &str); 2] = [("raft.prefill", "0"), ("disk_reserve", "1MiB")];
+const SMALL_FILES: [(&str, &str); 3] =
+    [("raft.prefill", "0"), ("disk_reserve", "1MiB"), ("audit.create", "false")];
 /// From 2 s on, with the default tick of 25 ms.
 const LONG_ELECTIONS: [(&str, &str); 2] =
     [("raft.election_ticks_min", "80"), ("raft.election_ticks_max", "100")];
@@ -13,7 +15,7 @@ const LONG_ELECTIONS: [(&str, &str); 2] =
 const SHORT_ELECTIONS: [(&str, &str); 2] =
     [("raft.election_ticks_min", "3"), ("raft.election_ticks_max", "4")];
 
-/// The settings of the nodes of a test. All but [`Tuning::Defaults`] have small files.
+/// The settings of the nodes of a test. All but [`Tuning::Defaults`] have small files, and no audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tuning {
     /// Exactly what a user gets.
@@ -37,8 +39,8 @@ impl Tuning {
         match self {
             Self::Defaults => Vec::new(),
             Self::Failovers => SMALL_FILES.to_vec(),
-            Self::Steady => [SMALL_FILES, LONG_ELECTIONS].concat(),
-            Self::Alone => [SMALL_FILES, SHORT_ELECTIONS].concat(),
+            Self::Steady => [&SMALL_FILES[..], &LONG_ELECTIONS].concat(),
+            Self::Alone => [&SMALL_FILES[..], &SHORT_ELECTIONS].concat(),
         }
     }
 

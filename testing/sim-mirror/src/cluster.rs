@@ -140,6 +140,7 @@ fn settings(shape: Shape, chance: &mut Chance) -> Settings {
         expiry_micros: 3_600_000_000,
         scrub_micros: 600_000_000,
         drill_micros: 600_000_000,
+        audits: false,
         ..Settings::of(chance.draw())
     }
 }

@@ -187,6 +187,7 @@ counted! {
     LateRequest "client.late_request" "A request arrived after its client had closed the connection.",
     GuestAllowed "access.allowed" "A user with a permission was served.",
     GuestDenied "access.denied" "A user without a permission was denied.",
+    ChangeAudited "access.audited" "A record of the audit log was compared with the confirmed changes.",
     ClassicAssigned "group.classic_assigned" "A member of a classic group got its assignment.",
     ConsumerAssigned "group.consumer_assigned" "A member of a consumer protocol group got more partitions.",
     MemberCrashed "group.member_crashed" "A member ended without leaving its group.",

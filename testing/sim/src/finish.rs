@@ -19,7 +19,7 @@ use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, Wa
 use tidelog_state::machine::Catalogue;
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
-use tidelog_wire::lengths::narrow;
+use tidelog_wire::lengths::{narrow, wide};
 
 use crate::coverage::Seen;
 use crate::environment::store::at_once;
@@ -102,6 +102,7 @@ impl World {
         let waiting =
             waiting.or_else(|| self.node_with_wrong_time()).or_else(|| self.backups.as_ref()?.waiting());
         let waiting = waiting.or_else(|| self.wrong_replica_count()).or_else(|| self.drained_leader());
+        let waiting = waiting.or_else(|| self.unwritten_change());
         let damaged = self.damaged_log()?;
         let waiting =
             waiting.or(damaged).or_else(|| self.unwritten_checkpoint()).or_else(|| self.missing_key_file());
@@ -122,6 +123,7 @@ impl World {
                 return Ok(());
             }
             self.check_left_over()?;
+            self.check_audit_log()?;
             for node in self.node_ids() {
                 self.cover_recovery(node);
             }
@@ -193,6 +195,24 @@ impl World {
     fn unfinished_channel(&self) -> Option<String> {
         let group = self.newest_catalogue()?.groups_pending().into_iter().next()?;
         Some(format!("group {group} still has to open or close channels"))
+    }
+
+    /// Describes what the audit log still lacks, if anything.
+    fn unwritten_change(&self) -> Option<String> {
+        let catalogue = self.newest_catalogue().filter(|_| self.settings.audits)?;
+        if catalogue.audit_log().is_none() {
+            return Some("the cluster has no audit log".to_owned());
+        }
+        catalogue.waiting_changes().next().map(|change| format!("the audit log lacks {change:?}"))
+    }
+
+    /// Compares the audit log with the confirmed changes, once no change waits for it.
+    fn check_audit_log(&mut self) -> Result<(), Violation> {
+        let Some(catalogue) = self.newest_catalogue().filter(|_| self.settings.audits) else { return Ok(()) };
+        let (events, _) = catalogue.events(Some(0), usize::MAX);
+        let records = self.oracles.audit.compare(&events)?;
+        self.coverage.add(Seen::ChangeAudited, wide(records));
+        Ok(())
     }
 
     /// Describes a group whose newest checkpoint lacks entries, if there is one, and requests it. The

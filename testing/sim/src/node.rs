@@ -331,11 +331,15 @@ impl SimNode {
         let limits = Limits { unfinished_records, ..self.limits };
         let broker = Arc::new(Broker::new(self.id, limits, admins, Arc::clone(&metrics), effects));
         let (starting, attaching) = (process.clone(), Arc::clone(&broker));
+        let audits = settings.audits;
         process.spawn(Box::pin(async move {
             match Node::start(config).await {
                 Ok(handle) => {
                     let mut demanded = handle.watch_reformat();
                     attaching.attach(handle.clone());
+                    if audits {
+                        attaching.start_audit_log(true);
+                    }
                     starting.report(Report::Started(handle));
                     // An error means that the node has stopped.
                     let demanded = demanded.wait_for(Option::is_some).await.map(|reformat| reformat.clone());

@@ -90,6 +90,8 @@ pub struct Settings {
     pub zones: &'static str,
     /// Whether the nodes of the new cluster begin with different releases.
     pub mixes_releases: bool,
+    /// Whether the cluster has an audit log.
+    pub audits: bool,
     /// Number of its groups that have logs.
     pub data_groups: u64,
     /// Number of producers.
@@ -376,6 +378,7 @@ impl Settings {
             nodes: if chance.one_in(2) { 3 } else { chance.between(1, NODES_MAX) },
             zones: "-",
             mixes_releases: chance.one_in(4),
+            audits: false,
             data_groups: if chance.one_in(4) { chance.between(4, 12) } else { chance.between(1, 3) },
             producers: chance.between(1, 3),
             readers: 2,
@@ -458,6 +461,12 @@ impl Settings {
             .with_volumes(Chance::new(seed).fork(43))
             .with_scaling(Chance::new(seed).fork(590))
             .with_encryption(Chance::new(seed).fork(620))
+            .with_audit_log(Chance::new(seed).fork(850))
+    }
+
+    /// Half of the runs have an audit log, unless they have a focus or backups, whose checkers know only the channels of clients.
+    fn with_audit_log(self, mut chance: Chance) -> Self {
+        Self { audits: chance.one_in(2) && self.focus.is_none() && self.backups.count == 0, ..self }
     }
 
     /// In a third of the runs, a client appends with idempotency keys.

@@ -2,9 +2,11 @@
 //!
 //! All nodes number the events alike. So the command continues after the last number that it has seen,
 //! whichever node answers, and a failover neither skips nor repeats an event. The cluster keeps a limited
-//! number of events. The command says so if it has missed some.
+//! number of events. The command takes older changes from the audit log, and says so if it has still missed some.
 //!
 //! Clients choose the names in an event, so its text is made [`printable`].
+
+mod audit;
 
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, Event, EventKind, EventPage, EventsRequest};
 use tidelog_messages::protocol::EVENTS_PER_ANSWER_MAX;
+use tidelog_wire::lengths::wide;
 
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Output, printable, warn};
@@ -23,6 +26,8 @@ use crate::times::to_the_second;
 const WAIT_MS: u32 = 1000;
 /// Pause after an answer without events. A node may give it at once.
 const PAUSE: Duration = Duration::from_millis(100);
+/// With `--kind`, the command looks at so many changes in the audit log at least.
+const FILTERED_CHANGES: u64 = 100_000;
 const CUT_OFF: &str = "no node with a majority answers, so newer events may be missing";
 
 #[derive(Debug, Args)]
@@ -79,7 +84,11 @@ impl Answer for Dropped {
 }
 
 pub(crate) async fn run(flags: Events, client: &Client, output: &Output) -> Result<()> {
-    let (page, last) = newest(&flags, async |request| client.events(request).await).await?;
+    let (mut page, last) = newest(&flags, async |request| client.events(request).await).await?;
+    if page.current && page.dropped > 0 {
+        let count = wide(flags.count).max(if flags.kinds.is_empty() { 0 } else { FILTERED_CHANGES });
+        add_changes(&flags, &mut page, last, audit::newest_changes(client, count).await);
+    }
     if !page.current {
         warn(CUT_OFF);
     }
@@ -103,21 +112,44 @@ async fn newest(
     let mut request = EventsRequest { after: None, count: EVENTS_PER_ANSWER_MAX, wait_ms: 0 };
     let EventPage { events: mut page, current, .. } = ask(request).await?;
     let last = page.last().map_or(0, |event| event.number);
-    let (mut events, mut older) = (Vec::new(), 0);
-    while let Some(first) = page.first() {
-        older = first.number.saturating_sub(1);
-        let missing = flags.count.saturating_sub(events.len());
-        events.extend(page.into_iter().rev().filter(|event| flags.shows(event)).take(missing));
-        if events.len() >= flags.count || older == 0 {
-            older = 0;
+    let mut events = Vec::new();
+    let mut dropped = 0;
+    // The newest number that is not looked at yet.
+    let mut next = last;
+    while next > 0 && events.len() < flags.count {
+        for event in page.into_iter().rev() {
+            if event.number <= next && events.len() < flags.count {
+                dropped += next - event.number;
+                next = event.number.saturating_sub(1);
+                events.extend(Some(event).filter(|event| flags.shows(event)));
+            }
+        }
+        if events.len() >= flags.count {
             break;
         }
-        request.after = Some(older.saturating_sub(EVENTS_PER_ANSWER_MAX.into()));
-        page = ask(request).await?.events;
-        page.retain(|event| event.number <= older);
+        // The page had all events above this number.
+        let after = request.after.unwrap_or(next).min(next);
+        dropped += next - after;
+        next = after;
+        request.after = Some(next.saturating_sub(EVENTS_PER_ANSWER_MAX.into()));
+        page = if next > 0 { ask(request).await?.events } else { Vec::new() };
     }
     events.reverse();
-    Ok((EventPage { events, dropped: older, current }, last))
+    Ok((EventPage { events, dropped, current }, last))
+}
+
+/// Adds the `changes` up to the number `last` that `page` lacks, and keeps the newest events.
+fn add_changes(flags: &Events, page: &mut EventPage, last: u64, mut changes: Vec<Event>) {
+    let is_listed =
+        |change: &Event| page.events.binary_search_by_key(&change.number, |event| event.number).is_ok();
+    changes.retain(|change| change.number <= last && flags.shows(change) && !is_listed(change));
+    // A failover may have repeated a record, and a change of many channels has several.
+    changes.sort_by_key(|change| change.number);
+    changes.dedup_by_key(|change| change.number);
+    page.dropped = page.dropped.saturating_sub(wide(changes.len()));
+    page.events.extend(changes);
+    page.events.sort_by_key(|event| event.number);
+    page.events.drain(..page.events.len().saturating_sub(flags.count));
 }
 
 /// Prints `page` and all events after the number `last`, until nothing reads the output any more.
@@ -185,6 +217,24 @@ mod tests {
         assert_eq!(shown(&[EventKind::Loss], 2).await, (vec![3_000, 4_000], 0));
         assert_eq!(shown(&[EventKind::Loss], 9).await, (vec![2_000, 3_000, 4_000], 1_500));
         assert_eq!(shown(&[], 9_999).await, ((1_501..=4_200).collect(), 1_500));
+    }
+
+    /// Regression: the command stopped at a gap of more than 1,000 numbers, and so hid the older events of other kinds.
+    #[tokio::test]
+    async fn an_event_before_a_long_gap_is_shown() {
+        let kept = || std::iter::once(7).chain(3_201..=4_200);
+        let list = async |request: EventsRequest| {
+            let events = kept()
+                .filter(|number| *number > request.after.unwrap_or(3_200))
+                .take(1_000)
+                .map(event)
+                .collect();
+            Ok(EventPage { events, dropped: 0, current: true })
+        };
+        let (page, _) =
+            newest(&Events { follow: false, kinds: Vec::new(), count: 9_999 }, list).await.unwrap();
+        assert!(page.events.iter().map(|event| event.number).eq(kept()));
+        assert_eq!(page.dropped, 3_199);
     }
 
     #[test]

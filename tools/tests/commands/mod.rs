@@ -1,5 +1,6 @@
 //! Commands for records and channels. Most tests need only one node.
 
+mod audit;
 mod bench;
 mod clients;
 mod deletions;

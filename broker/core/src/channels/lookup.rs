@@ -234,6 +234,9 @@ impl Channels<'_> {
         if Self::is_reserved_name(name) {
             return Err(BrokerError::ReservedName { name: name.to_owned() });
         }
+        if self.context.names_audit_log(name) {
+            return Err(self.context.protect_audit_log());
+        }
         if self.context.may_create(name) {
             return Ok(());
         }

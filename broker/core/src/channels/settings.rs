@@ -185,6 +185,9 @@ impl Channels<'_> {
         self.check_promises(&set, subject.replicas)?;
         let mut after = subject.own.clone();
         after.change(set.clone(), &reset);
+        if catalogue.names_audit_log(name) && !suits_audit_log(&after) {
+            return Err(self.context.protect_audit_log());
+        }
         // A queue that changed its mind about a record would deliver it twice, or never.
         if after.delays() != subject.own.delays() {
             let allowed = "only the value with which a channel was created";
@@ -362,6 +365,17 @@ fn named(name: &str) -> Result<Setting, BrokerError> {
 
 fn parsed(setting: Setting, text: &str) -> Result<Value, BrokerError> {
     setting.parse(text).ok_or_else(|| refused(setting, text, &setting.allowed()))
+}
+
+/// Whether these settings remove no record of the audit log that is younger than a day. The archive has those that the local
+/// limits remove.
+fn suits_audit_log(settings: &Settings) -> bool {
+    const DAY_MS: i64 = 86_400_000;
+    settings.iter().all(|(setting, value)| match setting {
+        Setting::RetentionMs => matches!(value, Value::Number(-1 | DAY_MS..)),
+        Setting::LocalRetentionMs | Setting::LocalRetentionBytes => true,
+        _ => false,
+    })
 }
 
 fn refused(setting: Setting, value: &str, allowed: &str) -> BrokerError {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::EventKind;
 use tidelog_messages::protocol::{
     Answer, BalancePlan, BalanceSettings, BalanceState, FindingKind, Health, NodeLoad, PlannedMove,
 };
@@ -46,6 +47,7 @@ impl<'a> ClusterAdmin<'a> {
         for step in hand_overs(handle) {
             if !dry_run && handle.leader(step.group) == Some(self.context.node()) {
                 handle.transfer(step.group, step.to, self.context.limits().request).await?;
+                self.context.record_request(EventKind::Leader, format!("rebalanced: {}", step.text)).await;
             }
             leaders.push(step.text);
         }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::EventKind;
 use tidelog_messages::protocol::Request;
 use tidelog_node::placement;
 use tidelog_state::channels::Channel;
@@ -127,6 +128,10 @@ impl ClusterAdmin<'_> {
         if to == self.context.node() {
             return self.context.check_leads(handle, group);
         }
-        Ok(handle.transfer(group, Some(to), self.context.limits().request).await?)
+        handle.transfer(group, Some(to), self.context.limits().request).await?;
+        self.context
+            .record_request(EventKind::Leader, format!("handed group {group} over to node {to}"))
+            .await;
+        Ok(())
     }
 }

@@ -6,6 +6,7 @@
 //! nodes are connected.
 
 use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::EventKind;
 use tidelog_node::placement;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::outcome::{Outcome, Refusal};
@@ -80,6 +81,7 @@ impl ClusterAdmin<'_> {
                     return Err(BrokerError::Unsafe { node, reason: refusal.to_string() });
                 }
             }
+            self.context.record_request(EventKind::Member, format!("moved a vote off node {node}")).await;
         }
         Ok(())
     }

@@ -61,6 +61,7 @@ pub struct ClusterView {
 impl ClusterAdmin<'_> {
     /// Returns all nodes, and the channels named `wanted` or all channels, with the leader of each
     /// partition. Channels that do not exist, or that the client may not see, are missing in the answer.
+    /// "All" leaves out the audit log, so that no pattern or mirror takes it by accident.
     pub fn metadata(self, wanted: Option<&[String]>) -> Result<MetadataInfo, BrokerError> {
         self.context.check_lists()?;
         let handle = self.context.open()?;
@@ -192,7 +193,7 @@ impl ClusterAdmin<'_> {
     ) -> Vec<ChannelInfo> {
         let mut found: Vec<&Channel> = match wanted {
             Some(names) => names.iter().filter_map(|name| catalogue.channel(name)).collect(),
-            None => catalogue.channels().collect(),
+            None => catalogue.channels_of_clients().collect(),
         };
         found.retain(|channel| self.context.may(Operation::Describe, ResourceKind::Channel, &channel.name));
         found.sort_unstable_by(|left, right| left.name.cmp(&right.name));

@@ -49,8 +49,12 @@ impl Context {
     /// Changes the catalogue, from any node. A refusal of the whole command is an error.
     pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
+        if command.makes_events() {
+            self.check_change()?;
+            self.pace_changes(changes_in(&command)).await;
+        }
         self.confirm_certificate().await?;
-        let command = command.caused_by(handle.cause(self.actor()));
+        let command = command.caused_by(self.cause(handle));
         match handle.change_catalogue(command, self.retry_time()).await? {
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Ok(outcome),
@@ -85,7 +89,7 @@ impl Context {
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
         self.confirm_certificate().await?;
-        let command = command.caused_by(handle.cause(self.actor()));
+        let command = command.caused_by(self.cause(handle));
         Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
     }
 
@@ -122,9 +126,18 @@ impl Context {
     }
 
     /// Notes an event that the client has caused.
-    pub fn note_event(&self, kind: EventKind, text: String) {
+    pub fn note_event(&self, kind: EventKind, text: impl AsRef<str>) {
         if let Ok(handle) = self.attached() {
-            handle.note_event(kind, self.actor(), text);
+            drop(handle.note_request(kind, self.cause(handle), text.as_ref()));
         }
+    }
+}
+
+/// Each channel of a command counts as a change.
+const fn changes_in(command: &MetaCommand) -> usize {
+    match command {
+        MetaCommand::CreateChannels { channels, .. } => channels.len(),
+        MetaCommand::DeleteChannels(generations) => generations.len(),
+        _ => 1,
     }
 }

@@ -7,6 +7,8 @@
 //!    keeps the rules for its principal, roles and address ([`super::rules`]), and selects them again when rules or roles change.
 //!    So a check allocates nothing, and stays fast with thousands of rules.
 //!
+//! The audit log is the exception: no client changes its records, and no prefix in a rule covers it (`super::auditing`).
+//!
 //! Every public method that reads or changes data of the cluster begins with a check, so a front-end
 //! cannot forget it. A test compares the list of methods with the source.
 //!
@@ -33,6 +35,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_messages::access::{Attributes, Effect, Operation, Principal, Resource, ResourceKind, Roles};
 use tidelog_node::runtime::Confirmation;
+use tidelog_state::audit::is_audit_log;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{CertificateId, GroupId, LogId};
 
@@ -188,9 +191,16 @@ impl Context {
     /// for any channel learns that: it must retry a new one, whose name the next step might already know. For all others,
     /// such a log does not differ from an existing one.
     pub(crate) fn check_log(&self, operation: Operation, log: LogId) -> Result<(), BrokerError> {
-        if matches!(self.caller, Caller::Unlimited) {
-            return self.check_administrator(operation);
+        if matches!(self.caller, Caller::Unlimited) && !is_audit_log(log.generation) {
+            self.check_administrator(operation)?;
+        } else {
+            self.check_channel_of(operation, log)?;
         }
+        self.note_access(operation, log.generation);
+        Ok(())
+    }
+
+    fn check_channel_of(&self, operation: Operation, log: LogId) -> Result<(), BrokerError> {
         let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
         let name = catalogue.name_of(log.generation);
         let allowed = self.allows(operation, kind, name)?;
@@ -232,6 +242,17 @@ impl Context {
 
     /// Whether the client may do this with the resource, or without a `name`, with any of this kind.
     fn allows(
+        &self,
+        operation: Operation,
+        kind: ResourceKind,
+        name: Option<&str>,
+    ) -> Result<bool, BrokerError> {
+        let is_audit_log =
+            kind == ResourceKind::Channel && name.is_some_and(|name| self.names_audit_log(name));
+        Ok(self.rules_allow(operation, kind, name)? && (!is_audit_log || self.may_use_audit_log(operation)))
+    }
+
+    fn rules_allow(
         &self,
         operation: Operation,
         kind: ResourceKind,
@@ -287,8 +308,15 @@ impl Context {
                 kind,
                 resource: resource(),
             }),
+            Caller::Unlimited if !allowed => Err(self.protect_audit_log()),
             Caller::Limited { .. } | Caller::Unlimited | Caller::Observer => Ok(()),
         }
+    }
+
+    /// Returns the error for a change of the audit log, and logs it.
+    pub(crate) fn protect_audit_log(&self) -> BrokerError {
+        self.log_refusal(&BrokerError::AuditLogProtected.to_string());
+        BrokerError::AuditLogProtected
     }
 
     /// The catalogue, for decisions about access. Fails while this node is cut off.

@@ -1,9 +1,10 @@
-//! Logs refused requests with their client and resource, at a limited rate (`super::throttle`).
+//! Logs refused requests with their client and resource, at a limited rate (`super::throttle`). The audit log counts all of them.
 
 use tidelog_messages::access::Operation;
 use tidelog_state::cluster::events::quoted;
 
 use super::Context;
+use super::activity::ActivityKind;
 
 impl Context {
     /// Logs that the client lacks a permission. If a rule denies it, another allowance would not help.
@@ -22,6 +23,7 @@ impl Context {
     }
 
     pub(crate) fn log_refusal(&self, line: &str) {
+        self.note_activity(ActivityKind::Refusal, line);
         let Some(left_out) = self.shared.refusals.admit(self.shared.effects.now(), &self.principal, line)
         else {
             return;

@@ -117,6 +117,11 @@ impl OwnRules {
         })
     }
 
+    /// Whether a rule allows the operation with the whole name of this resource.
+    pub(super) fn allow_by_name(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+        self.allowed.get(&(kind, operation)).is_some_and(|names| names.whole.contains(name))
+    }
+
     /// Whether a rule denies the operation on this resource.
     pub(super) fn deny(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
         self.denied.get(&(kind, operation)).is_some_and(|names| names.cover(name))

@@ -71,7 +71,7 @@ impl ConsumerGroups<'_> {
     /// Deletes a group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
         self.delete_without_event(name).await?;
-        self.context.note_event(EventKind::Group, format!("deleted consumer group {}", quoted(name)));
+        self.context.record_event(EventKind::Group, format!("deleted consumer group {}", quoted(name))).await;
         Ok(())
     }
 
@@ -120,10 +120,12 @@ impl ConsumerGroups<'_> {
         let topics = topics.collect();
         if delete_standing_for(located, &catalogue, &logs).await? {
             let (name, of) = (quoted(located.name), catalogue.affected(logs));
-            self.context.note_event(
-                EventKind::Group,
-                format!("deleted the offsets of consumer group {name} in {of}"),
-            );
+            self.context
+                .record_event(
+                    EventKind::Group,
+                    format!("deleted the offsets of consumer group {name} in {of}"),
+                )
+                .await;
         }
         Ok(OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() })
     }

@@ -144,7 +144,7 @@ fn search(pattern: &Pattern, catalogue: &Catalogue) -> Result<BTreeSet<String>, 
                 .all(|one| rules.allow(one, ResourceKind::Channel, Some(name)))
         })
     };
-    let topics = catalogue.channels().filter(|channel| channel.state == ChannelState::Active);
+    let topics = catalogue.channels_of_clients().filter(|channel| channel.state == ChannelState::Active);
     let names = topics.map(|channel| &channel.name);
     Ok(names.filter(|name| regex.is_match(name) && may_read(name)).cloned().collect())
 }

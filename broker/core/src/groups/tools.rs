@@ -99,7 +99,8 @@ impl ConsumerGroups<'_> {
         if !deleted.is_empty() {
             let names = listed(deleted.iter().map(|name| quoted(name)));
             self.context
-                .note_event(EventKind::Group, format!("deleted consumer groups without members: {names}"));
+                .record_event(EventKind::Group, format!("deleted consumer groups without members: {names}"))
+                .await;
         }
         if !is_complete {
             return Err(ProposeError::MayHaveCommitted { group: stored_by }.into());
@@ -229,7 +230,8 @@ impl ConsumerGroups<'_> {
         self.set_offsets(name, offsets).await?;
         if !moves.is_empty() {
             self.context
-                .note_event(EventKind::Group, format!("reset consumer group {}: {moves}", quoted(name)));
+                .record_event(EventKind::Group, format!("reset consumer group {}: {moves}", quoted(name)))
+                .await;
         }
         Ok(())
     }

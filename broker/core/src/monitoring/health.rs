@@ -135,7 +135,9 @@ impl Monitoring<'_> {
         }
         let confirmed = self.context.open()?.confirm_time(time).await;
         if confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
-            self.context.note_event(EventKind::Member, "the time of the clocks was confirmed".to_owned());
+            self.context
+                .record_event(EventKind::Member, "the time of the clocks was confirmed".to_owned())
+                .await;
             self.context.effects().sleep(TIME_SPREADS).await;
         }
         Ok(())

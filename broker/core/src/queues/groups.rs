@@ -251,7 +251,8 @@ impl<'a> WorkQueues<'a> {
         let after = self.change(group, ShareChange::Configure { changes, only_new }).await?;
         if stored_settings(&before, group) != stored_settings(&after, group) {
             self.context
-                .note_event(EventKind::Group, format!("configured share group {}: {text}", quoted(group)));
+                .record_event(EventKind::Group, format!("configured share group {}: {text}", quoted(group)))
+                .await;
         }
         Ok(())
     }
@@ -461,10 +462,12 @@ impl<'a> WorkQueues<'a> {
                 } else {
                     ""
                 };
-                self.context.note_event(
-                    EventKind::Group,
-                    format!("{verb} share group {}: {moves}{forgotten}", quoted(group)),
-                );
+                self.context
+                    .record_event(
+                        EventKind::Group,
+                        format!("{verb} share group {}: {moves}{forgotten}", quoted(group)),
+                    )
+                    .await;
             }
             answers.into_iter().try_for_each(|answer| answer.map(drop))?;
         }
@@ -487,7 +490,9 @@ impl<'a> WorkQueues<'a> {
         self.change(group, ShareChange::Delete { queues, with_group: channel.is_none() }).await?;
         let part =
             channel.map(|name| format!("the queues for channel {} of ", quoted(name))).unwrap_or_default();
-        self.context.note_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)));
+        self.context
+            .record_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)))
+            .await;
         Ok(true)
     }
 }

@@ -110,7 +110,7 @@ impl Transactions<'_> {
         }
         let of = node.catalogue().affected([log]);
         let text = format!("aborted the copied transaction of producer {producer} in {of}");
-        self.context.note_event(EventKind::Trim, text);
+        self.context.record_event(EventKind::Trim, text).await;
         Ok(())
     }
 

@@ -126,7 +126,9 @@ impl<'a> Transactions<'a> {
         if run == known.producer || open.is_some() || is_aborted != Some(true) {
             return Err(not_aborted());
         }
-        self.context.note_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)));
+        self.context
+            .record_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)))
+            .await;
         coordinator.settle(group, id, deadline).await
     }
 

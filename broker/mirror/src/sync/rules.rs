@@ -83,7 +83,7 @@ impl Scope {
         let copied = catalogue.mirror(name).map(|mirror| Acls::clone(&mirror.rules)).unwrap_or_default();
         let (in_effect, is_tidelog) = (Arc::clone(catalogue.acls()), is_tidelog(cluster_id));
         let mut scope = Self { spec: spec.clone(), copied, in_effect, is_tidelog, ..Self::default() };
-        for channel in catalogue.channels().filter(|channel| channel.is_live()) {
+        for channel in catalogue.channels_of_clients().filter(|channel| channel.is_live()) {
             let names = match catalogue.link(channel.generation).filter(|link| link.mirror == name) {
                 Some(link) if link.promotion.is_some() => &mut scope.promoted,
                 Some(_) => &mut scope.followed,

@@ -116,7 +116,7 @@ async fn share_groups_with_workers(job: Job<'_>, catalogue: &Catalogue) -> Resul
 fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Found> {
     let Mirror { spec, released, .. } = job.mirror()?;
     let oldest_copy = catalogue.linked(&job.run.name).map(|(copy, _)| copy.generation).min();
-    let live = catalogue.channels().filter(|channel| channel.is_live());
+    let live = catalogue.channels_of_clients().filter(|channel| channel.is_live());
     let (returning, mut staying): (Vec<_>, Vec<_>) =
         live.partition(|channel| returns(job, catalogue, channel));
     staying.retain(|channel| {

@@ -18,7 +18,7 @@ pub(crate) async fn prepare(job: Job<'_>, prefix: &str) -> Result<Vec<Channel>> 
     let (catalogue, name, destination) = (job.mirrors.catalogue(), &job.run.name, &job.run.destination);
     let channels = Vec::from_iter(
         catalogue
-            .channels()
+            .channels_of_clients()
             .filter(|channel| super::kind(&catalogue, name, channel, prefix).is_some())
             .cloned(),
     );

@@ -217,7 +217,8 @@ async fn local_groups(
     found: &mut Found,
 ) -> Result<BTreeSet<String>> {
     let is_linked = |generation| catalogue.link(generation).is_some_and(|link| link.mirror == job.run.name);
-    let others = catalogue.channels().filter(|channel| channel.is_live() && !is_linked(channel.generation));
+    let others =
+        catalogue.channels_of_clients().filter(|channel| channel.is_live() && !is_linked(channel.generation));
     let others = others.map(|channel| channel.name.clone()).collect();
     let matches = |name: &str| mirror.spec.has_group(name);
     let local = LocalGroups::default().find(job.mirrors, &matches, &others).await?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
 use tidelog_state::archived::Extent;
+use tidelog_state::audit::is_audit_log;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
 use super::Until;
@@ -134,8 +135,9 @@ impl Source {
                 logs.push(saved);
             }
             let is_minted = self.state.catalogue.as_ref().is_some_and(|known| known.was_minted(*generation));
-            let is_deleted =
-                is_minted && !channel.is_live || existing.is_some_and(|all| !all.contains(generation));
+            // No list of channels has the audit log.
+            let is_gone = existing.is_some_and(|all| !all.contains(generation)) && !is_audit_log(*generation);
+            let is_deleted = is_minted && !channel.is_live || is_gone;
             let has_end = match is_deleted {
                 true => shows_end(&logs),
                 false => {
@@ -189,7 +191,10 @@ impl Source {
         let is_known = self.backup.is_some()
             || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
         let how = format!("--generation {generation} --as NAME restores its archived records");
-        if !is_known && (is_all || is_outdated) {
+        if is_audit_log(generation) {
+            let note = format!("the audit log, because each cluster has its own: {how}");
+            restored.left_out.extend((is_all && channel.has_segments).then_some(note));
+        } else if !is_known && (is_all || is_outdated) {
             restored
                 .missing
                 .push(format!("a channel that is newer than the archived list of channels: {how}"));
@@ -275,7 +280,7 @@ fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result
     if wanted.is_all() {
         return Ok(found
             .iter()
-            .filter(|(_, channel)| channel.is_live)
+            .filter(|(generation, channel)| channel.is_live && !is_audit_log(**generation))
             .map(|(generation, _)| *generation)
             .collect());
     }

@@ -261,7 +261,7 @@ impl Upkeep {
     async fn may_enable(&self, catalogue: &Catalogue, master: MasterKeyId) -> bool {
         let keyring = self.node.keyring();
         let has_files = !keyring.state().files.is_empty();
-        if has_files || catalogue.channels().next().is_none() {
+        if has_files || catalogue.channels_of_clients().next().is_none() {
             return true;
         }
         let reports = keyring.reports(ANSWER_MAX).await;

@@ -41,6 +41,26 @@ impl NodeHandle {
         self.note(Topic::Event { kind, actor: actor_name(actor) }, &text.into());
     }
 
+    /// As [`NodeHandle::note_event`], with the address of the client if `cause` has one. The result completes once the
+    /// catalogue has the event, or at once if too many events wait.
+    pub fn note_request(
+        &self,
+        kind: EventKind,
+        cause: Cause,
+        text: &str,
+    ) -> impl Future<Output = ()> + use<'_> {
+        let topic = match cause.address {
+            Some(address) => Topic::Request { kind, actor: cause.actor, address },
+            None => Topic::Event { kind, actor: cause.actor },
+        };
+        let number = self.shared.outbox.push(Note::new(cause.time, topic, text));
+        async move {
+            if let Some(number) = number {
+                self.shared.outbox.sent(number).await;
+            }
+        }
+    }
+
     /// Records that acknowledged records of `logs` are gone, or may be. Never waits. The same `key` is recorded once,
     /// also after an operator has acknowledged its loss. It must be one line of at most 255 bytes.
     pub fn note_loss(&self, key: impl Into<String>, text: impl Into<String>, logs: Vec<LogId>) {
@@ -58,7 +78,7 @@ impl NodeHandle {
     #[must_use]
     pub fn cause(&self, actor: Option<String>) -> Cause {
         let (node, time) = (self.identity().node, self.append_time());
-        Cause { node, time, actor: actor_name(actor), reason: None }
+        Cause { node, time, actor: actor_name(actor), reason: None, address: None }
     }
 
     /// Watches the number of the newest event. [`NodeHandle::catalogue`] has that event by then.
@@ -148,7 +168,9 @@ impl NodeHandle {
         if notes.is_empty() {
             return;
         }
-        notes.iter().for_each(|note| self.shared.outbox.push(note.clone()));
+        for note in &notes {
+            self.shared.outbox.push(note.clone());
+        }
         let is_recorded =
             |note: &Note| matches!(&note.topic, Topic::Loss { key, .. } if self.catalogue().knows_loss(key));
         let mut events = self.watch_events();

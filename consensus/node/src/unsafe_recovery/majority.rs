@@ -203,7 +203,7 @@ pub fn accept(
         state.note_term(known.group, known.term);
     }
     state.named.clone_from(&named);
-    let newest = engine.logs_on_disk()?.into_iter().map(|log| log.generation).max();
+    let newest = super::newest_generation(&engine)?;
     if continues(GroupId::META) {
         super::end_retirement(&engine)?;
         left.unknown_logs = state.loss(&engine)?.unknown_logs;

@@ -1,7 +1,7 @@
 //! Default settings: they apply to all channels whose names begin alike, now and later.
 //!
 //! A channel has its own value of a setting, if somebody has set one. Otherwise the default with the
-//! longest matching prefix counts. The empty prefix matches every channel.
+//! longest matching prefix counts. The empty prefix matches every channel. No default counts for the audit log.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -38,6 +38,9 @@ impl Catalogue {
     #[must_use]
     pub fn settings_with<'a>(&self, name: &str, own: &'a Settings) -> EffectiveSettings<'a> {
         let mut all = Cow::Borrowed(own);
+        if self.names_audit_log(name) {
+            return EffectiveSettings(all);
+        }
         // The prefixes of a name are in order among themselves, so the longest one comes first.
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
         for (_, defaults) in up_to_name.filter(|(prefix, _)| name.starts_with(prefix.as_str())) {

@@ -170,6 +170,7 @@ impl Catalogue {
     #[must_use]
     pub fn was_minted(&self, generation: Generation) -> bool {
         generation >= Generation(1) && generation < self.next_generation
+            || self.has_minted_audit_log(generation)
     }
 
     /// The first offset of a log, unless its channel is deleted. A position of an earlier generation
@@ -211,11 +212,24 @@ impl Catalogue {
         start: &ChannelStart,
         settings: Settings,
     ) -> Result<Generation, Refusal> {
+        let generation = self.next_generation;
+        let next = crate::machine::catalogue::next_id(generation.get(), "generations")?;
+        self.create_generation(generation, new, start, settings)?;
+        self.next_generation = Generation(next);
+        Ok(generation)
+    }
+
+    /// Creates a channel with a `generation` that no channel has had.
+    pub(crate) fn create_generation(
+        &mut self,
+        generation: Generation,
+        new: NewChannel,
+        start: &ChannelStart,
+        settings: Settings,
+    ) -> Result<(), Refusal> {
         self.check_new(&new)?;
         check_settings(&settings)?;
         check_start(start, new.partitions)?;
-        let generation = self.next_generation;
-        let next = crate::machine::catalogue::next_id(generation.get(), "generations")?;
         let last_epoch = match start {
             ChannelStart::Continue | ChannelStart::At(_) => self.last_epoch(&new.name),
             ChannelStart::Restored { epoch_base, .. } => {
@@ -231,7 +245,6 @@ impl Catalogue {
         if groups.is_empty() {
             return Err(Refusal::TooManyPartitions { asked: new.partitions, max: 0 });
         }
-        self.next_generation = Generation(next);
         let (ends, chains) = self.begin_at(&new.name, start, new.partitions);
         self.insert(Channel {
             generation,
@@ -248,7 +261,7 @@ impl Catalogue {
             ends,
             chains,
         });
-        Ok(generation)
+        Ok(())
     }
 
     /// Where the logs of a new channel begin, and their chains there. The catalogue forgets the ends of the name.

@@ -15,6 +15,7 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::zones::ZONES_MAX;
 
 use crate::access::{USERS_MAX, check_acl, check_user, read_acls, write_acls};
+use crate::audit::is_audit_log;
 use crate::channels::settings::Settings;
 use crate::channels::{
     CHANNELS_MAX, Channel, ChannelState, DEFAULTS_MAX, ENDED_GENERATIONS_MAX, EndedGeneration,
@@ -51,6 +52,8 @@ const WITH_NAME: u16 = 8;
 const WITH_MIRRORS: u16 = 9;
 /// The version of the catalogue of a cluster that encrypts.
 const WITH_KEYS: u16 = 10;
+/// The version of the catalogue of a cluster with an audit log.
+const WITH_AUDIT: u16 = 11;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -96,7 +99,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, or 10 with encryption; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, 10 with encryption, or 11 with an audit log; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -137,6 +140,7 @@ impl Catalogue {
     /// | `revisions`       | list | generation (8), revision of its mode (8); ascending |
     /// | `unsettled`       | list | generation (8), list of partitions (4) that have not reported this revision; ascending |
     /// | `keys`            | list | from version 10 on, optional: see `docs/formats/raft-log.md` |
+    /// | `audit`           | list | from version 11 on, optional: generation (8), last sequence number (8), list of: sequence number (8), event, optional text address; ascending |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -188,12 +192,17 @@ impl Catalogue {
         if self.state_version() >= WITH_KEYS {
             out.put(&self.keys);
         }
+        if self.state_version() >= WITH_AUDIT {
+            out.put(&self.audit);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.keys.is_some() {
+        if self.audit.is_some() {
+            WITH_AUDIT
+        } else if self.keys.is_some() {
             WITH_KEYS
         } else if self.mirrors != Mirrors::default() {
             WITH_MIRRORS
@@ -223,7 +232,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_KEYS).contains(&version) {
+        if !(STATE_VERSION..=WITH_AUDIT).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -246,7 +255,8 @@ impl Catalogue {
             catalogue.admit(channel)?;
         }
         for (generation, channel) in from.map("ended", ENDED_GENERATIONS_MAX)? {
-            if !catalogue.was_minted(generation) || catalogue.channels.contains_key(&generation) {
+            let may_be_minted = catalogue.was_minted(generation) || is_audit_log(generation);
+            if !may_be_minted || catalogue.channels.contains_key(&generation) {
                 return Err(MalformedField { field: "ended", problem: "a generation that has not ended" });
             }
             catalogue.remember(generation, channel);
@@ -296,6 +306,16 @@ impl Catalogue {
         }
         if version >= WITH_KEYS {
             self.keys = from.get("keys")?;
+        }
+        if version >= WITH_AUDIT {
+            self.audit = from.get("audit")?;
+        }
+        // The field that knows the generations of audit logs comes after the channels.
+        if self.channels.keys().chain(self.ended.keys()).any(|generation| !self.was_minted(*generation)) {
+            return Err(MalformedField {
+                field: "channels",
+                problem: "a generation that was never assigned",
+            });
         }
         Ok(())
     }
@@ -366,7 +386,7 @@ impl Catalogue {
 
     fn admit(&mut self, channel: Channel) -> Result<(), MalformedField> {
         let wrong = |problem| Err(MalformedField { field: "channels", problem });
-        if !self.was_minted(channel.generation) {
+        if !self.was_minted(channel.generation) && !is_audit_log(channel.generation) {
             return wrong("a generation that was never assigned");
         }
         if self.names.contains_key(&channel.name) {

@@ -12,6 +12,7 @@ use super::command::Want;
 use super::group_placement::{LOST_STATE, Replica, UNBOUND};
 use super::node_state::NodeState;
 use super::nodes::INCARNATIONS_RETIRED_MAX;
+use crate::audit::is_audit_log;
 use crate::channels::{Channel, ChannelState};
 use crate::command::items;
 use crate::machine::catalogue::Catalogue;
@@ -59,7 +60,8 @@ impl Catalogue {
     ) -> BTreeMap<GroupId, ReplicaId> {
         self.open_again(alone);
         let jumped = |number: u64| number.saturating_add(JUMP.into());
-        let generation = self.next_generation.max(newest.unwrap_or_default());
+        let generation =
+            self.next_generation.max(newest.filter(|newest| !is_audit_log(*newest)).unwrap_or_default());
         self.next_generation = Generation(jumped(generation.get()));
         self.next_producer = ProducerId(self.next_producer.get().saturating_add(JUMP.into()));
         self.next_group = GroupId(jumped(self.next_group.get()));
@@ -109,7 +111,7 @@ impl Catalogue {
     /// Whether the channel or the partition of the log was created after this state of the catalogue.
     #[must_use]
     pub fn predates_log(&self, log: LogId) -> bool {
-        log.generation >= self.next_generation
+        log.generation > Generation::ZERO && !self.was_minted(log.generation)
             || self.channel_of(log.generation).is_some_and(|channel| channel.group(log.partition).is_none())
     }
 

@@ -13,6 +13,7 @@ use tidelog_wire::ids::{Generation, GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::LOGS_PER_ENTRY_MAX;
 use crate::access::AccessChange;
+use crate::audit::AuditCommand;
 use crate::channels::settings::{Setting, Settings};
 use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
@@ -21,6 +22,7 @@ use crate::keys::KeyChange;
 use crate::mirrors::{MirrorChange, ModeReport};
 use crate::queues::ShareChange;
 use crate::splits::{Split, SplitPlan};
+use crate::versions::AUDIT_VERSION;
 use Proposer::{Leader, Member, Subject};
 
 /// The nodes from which the leader of the meta group accepts a command.
@@ -120,12 +122,12 @@ encode_enum! {
             sender: Sender,
             first: u64,
             notes: Vec<Note> as list NOTES_PER_ENTRY_MAX,
-        } since 1 => Member,
+        } since if notes.iter().any(Note::has_address) { AUDIT_VERSION } else { 1 } => Member,
         /// Acknowledges the loss with this number. An unknown number changes nothing.
         21 = AcknowledgeLoss { number: u64 } since 1 => Member,
         /// Applies another command. If that changes something, an event says what, and who asked for it. The
         /// sender must be allowed to propose the other command.
-        22 = Audited(audited: Audited) since audited.command.since() => Member,
+        22 = Audited(audited: Audited) since audited.since() => Member,
         /// Declares a zone, so that nodes may register with it. A declared one is not an error.
         23 = AddZone { zone: String } since 1 => Leader,
         /// Removes a zone that no node is in. A missing one is not an error.
@@ -160,6 +162,8 @@ encode_enum! {
         35 = ReportModes(reports: Vec<ModeReport>) since 2 => Member,
         /// Changes the keys of encryption at rest.
         36 = ChangeKeys(change: KeyChange) since 2 => Member,
+        /// Creates the audit log, or says which changes it has.
+        38 = ChangeAudit(command: AuditCommand) since 3 => Member,
     }
 }
 
@@ -177,14 +181,16 @@ impl MetaCommand {
         !matches!(self.plain(), Self::CreateChannels { .. })
     }
 
+    /// Whether this command can have a cause.
+    #[must_use]
+    pub fn makes_events(&self) -> bool {
+        AUDITED.contains(&self.number())
+    }
+
     /// This command with its cause, if its changes are events. Otherwise this command.
     #[must_use]
     pub fn caused_by(self, cause: Cause) -> Self {
-        if AUDITED.contains(&self.number()) {
-            Self::Audited(Audited { cause, command: Box::new(self) })
-        } else {
-            self
-        }
+        if self.makes_events() { Self::Audited(Audited { cause, command: Box::new(self) }) } else { self }
     }
 
     /// This command without its cause.
@@ -205,13 +211,37 @@ pub struct Audited {
     pub(crate) command: Box<MetaCommand>,
 }
 
+/// In the place of the command's number, this byte says that the address of the client comes first.
+const ADDRESS_FOLLOWS: u8 = 0;
+
+impl Audited {
+    fn since(&self) -> u16 {
+        self.command.since().max(if self.cause.address.is_some() { AUDIT_VERSION } else { 1 })
+    }
+}
+
 impl Field for Audited {
     fn write(&self, out: &mut FieldWriter) {
-        out.put(&self.cause).put(&*self.command);
+        let Cause { node, time, actor, reason, address } = &self.cause;
+        out.put(node).put(time).put(actor).put(reason);
+        if let Some(address) = address {
+            out.put(&ADDRESS_FOLLOWS).put(address);
+        }
+        out.put(&*self.command);
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let cause = from.get("cause")?;
+        let mut cause = Cause {
+            node: from.get("node")?,
+            time: from.get("time")?,
+            actor: from.get("actor")?,
+            reason: from.get("reason")?,
+            address: None,
+        };
+        if from.left().first() == Some(&ADDRESS_FOLLOWS) {
+            from.only("address", ADDRESS_FOLLOWS)?;
+            cause.address = Some(from.get("address")?);
+        }
         // Checked first, so that no input can nest commands.
         if !from.left().first().is_some_and(|number| AUDITED.contains(number)) {
             return Err(MalformedField { field, problem: "not a command that can have a cause" });

@@ -83,6 +83,7 @@ mod versions;
 fn golden() -> Vec<Golden> {
     [
         golden_of_first_release(),
+        events::golden_of_audit(),
         transactions::golden(),
         queues::golden(),
         keys::golden(),

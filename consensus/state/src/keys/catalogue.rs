@@ -212,7 +212,8 @@ impl Catalogue {
     #[must_use]
     pub fn keys_pending(&self) -> Vec<Generation> {
         let Some(keys) = &self.keys else { return Vec::new() };
-        self.key_owners().filter(|owner| *owner < keys.revised_at && self.has_key_work(*owner)).collect()
+        let may_be_older = |owner: Generation| owner < keys.revised_at || crate::audit::is_audit_log(owner);
+        self.key_owners().filter(|owner| may_be_older(*owner) && self.has_key_work(*owner)).collect()
     }
 
     /// Says whether the catalogue allows the retirement of a master key.

@@ -31,6 +31,7 @@ use tidelog_wire::ids::{
 };
 
 use crate::access::{self, Acls};
+use crate::audit::{self, is_audit_log};
 use crate::channels::settings::Settings;
 use crate::channels::{Channel, EndedGeneration, RecentEnds};
 use crate::cluster::events::{self, FailedDrill};
@@ -102,6 +103,8 @@ pub struct Catalogue {
     pub(crate) mirrors: Mirrors,
     /// `None` if the cluster does not encrypt.
     pub(crate) keys: Option<Keys>,
+    /// `None` until the cluster has an audit log.
+    pub(crate) audit: Option<audit::Outbox>,
 }
 
 impl Catalogue {
@@ -161,6 +164,7 @@ impl Catalogue {
             name: None,
             mirrors: Mirrors::default(),
             keys: None,
+            audit: None,
         }
     }
 
@@ -213,6 +217,7 @@ impl Catalogue {
             MetaCommand::ChangeAccess(change) => self.change_access(change),
             MetaCommand::DeleteChannels(generations) => Ok(self.delete_channels(generations)),
             MetaCommand::ChangeKeys(change) => self.change_keys(change),
+            MetaCommand::ChangeAudit(command) => self.change_audit(command),
             MetaCommand::MintProducer => self.mint_producer(),
             MetaCommand::ClaimConsumerGroups { group, above, names } => {
                 self.claim_consumer_groups(group, above, names)
@@ -244,7 +249,8 @@ impl Catalogue {
             at_most(GroupInvariant::IdsRise, before, now)?;
         }
         let [generation, _, group, _] = next;
-        let newest = self.channels.last().map_or(0, |(newest, _)| newest.get());
+        let newest =
+            self.channels.keys().rev().find(|one| !is_audit_log(**one)).map_or(0, |newest| newest.get());
         check(newest < generation, GroupInvariant::IdsRise, newest, generation)?;
         let newest = self.groups.last_key_value().map_or(0, |(newest, _)| newest.get());
         check(newest < group, GroupInvariant::IdsRise, newest, group)

@@ -24,7 +24,7 @@ fn spec(pattern: &str) -> MirrorSpec {
 }
 
 fn of_mirror(change: MirrorChange) -> MetaCommand {
-    let cause = Cause { node: NodeId(0), time: TimestampMs(5), actor: None, reason: None };
+    let cause = Cause { node: NodeId(0), time: TimestampMs(5), actor: None, reason: None, address: None };
     MetaCommand::ChangeMirror { name: "old".to_owned(), id: 1, change: Box::new(change) }.caused_by(cause)
 }
 

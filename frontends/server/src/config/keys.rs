@@ -175,6 +175,8 @@ settings! {
     access_admins_when_cut_off: bool = "access.admins_when_cut_off", "true", YES_NO;
     #[doc = "File with the users that a new cluster begins with, and the keys of their passwords. `tidelog cluster init` writes it. It has no effect after the cluster was founded, or with `--bootstrap`."]
     access_first_users: Option<PathBuf> = "access.first_users", "", Optional(FilePath);
+    #[doc = "Whether this node creates the audit log if the cluster has none. Once the cluster has one, all nodes write to it, whatever this key says."]
+    audit_create: bool = "audit.create", "true", YES_NO;
     #[doc = "OpenID Connect provider whose tokens log in Kafka clients and HTTP requests, exactly as in their claim `iss`. Its discovery document names the keys. Use the same `oidc` settings on every node. Empty: no tokens."]
     oidc_issuer: Option<String> = "oidc.issuer", "", Optional(ISSUER_URL);
     #[doc = "Value that the claim `aud` of a token must have. `oidc.issuer` needs it."]

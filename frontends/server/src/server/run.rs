@@ -262,6 +262,7 @@ impl Serving {
     async fn stop(&mut self) -> Result<(), ServerError> {
         self.tasks.abort_all();
         self.front_ends.announce_stop().await;
+        self.broker.flush_audit_log().await;
         let mut stopping = self.handle.watch_stopping();
         let refusing = async {
             // The node serves until it has transferred its leadership, so that clients learn the name

@@ -184,6 +184,7 @@ pub(super) async fn start(
         tracing::info!("recovery: {note}");
     }
     broker.attach(handle.clone());
+    broker.start_audit_log(settings.audit_create);
     oidc.keep_keys(Arc::clone(&broker));
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     tokio::spawn(keys.run(Arc::clone(&broker), signals.reloads.clone()).boxed());

@@ -3,7 +3,7 @@
 //! Each front-end has its own connections and its own memory for answers. So the clients of one protocol cannot take them
 //! from the clients of another one.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -160,7 +160,15 @@ impl Clients {
                 broker.with_certificate(Some(certificate.id))
             }
         };
+        if let Some(proof) = login.proof() {
+            broker.note_login(self.name, &proof);
+        }
         self.session(login, broker)
+    }
+
+    /// Notes for the audit log that a client could not log in. Pass a `user` only if it exists, and no secret in the `reason`.
+    pub fn note_failed_login(&self, from: IpAddr, user: Option<&str>, reason: &str) {
+        self.observer.note_failed_login(self.name, from, user, reason);
     }
 
     /// The session of the program that embeds the node. It may do everything.

@@ -74,6 +74,16 @@ impl Login {
         }
     }
 
+    /// What the client has shown, for the audit log. `None` if it has not logged in.
+    pub(super) fn proof(&self) -> Option<String> {
+        match self {
+            Self::Observer | Self::Anonymous => None,
+            Self::Password { .. } => Some("a password".to_owned()),
+            Self::Token(_) | Self::RenewedToken(_) => Some("a token".to_owned()),
+            Self::Certificate { certificate, .. } => Some(format!("certificate {}", certificate.id)),
+        }
+    }
+
     /// Completes once the cluster no longer accepts this proof. It ignores the expiry of a token.
     pub(super) async fn revoked(&self, broker: &Broker) -> Revocation {
         let access = broker.access();

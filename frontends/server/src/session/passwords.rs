@@ -121,6 +121,8 @@ impl LoginAttempt {
         let no_result =
             || BrokerError::Unexpected { outcome: "the thread that hashes a password has ended".to_owned() };
         if !is_right.ok_or_else(no_result)? {
+            let user = found.is_known.then_some(self.user.as_str());
+            clients.note_failed_login(self.from, user, "the user or the password is wrong");
             // Without the name, because people sometimes type a password in its place.
             if let Some(hidden) = failures.next() {
                 let front_end = clients.name;

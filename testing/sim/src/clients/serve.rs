@@ -31,6 +31,7 @@ use super::serve_queues::{self, ShareSession};
 use super::{intruder, serve_transactions};
 use crate::environment::processes::Process;
 use crate::node::Report;
+use crate::oracle::broker::audit;
 
 /// Bytes per read. Small, so that a client needs several reads for a log.
 const READ_BYTES: u32 = 4 << 10;
@@ -68,7 +69,10 @@ pub(super) async fn serve(
                 serve_transactions::produce(pipeline, writer, writes).await
             } else {
                 let is_guest = matches!(call.request, Request::GuestFetch { .. });
-                let (broker, call) = (Arc::clone(if is_guest { &guest } else { broker }), Arc::clone(&call));
+                let administrator = administrator_for(broker, &call);
+                let broker =
+                    administrator.unwrap_or_else(|| Arc::clone(if is_guest { &guest } else { broker }));
+                let call = Arc::clone(&call);
                 let session = Arc::clone(&session);
                 Box::pin(
                     async move { execute(&broker, &session, &call).await.unwrap_or_else(Response::Failed) },
@@ -87,6 +91,22 @@ pub(super) async fn serve(
         () = receiving => {}
         () = responding => {}
     }
+}
+
+/// An administrator asks for each change, from an address that tells the checker of the audit log which request it was.
+fn administrator_for(broker: &Broker, call: &Call) -> Option<Arc<Broker>> {
+    let is_change = matches!(
+        call.request,
+        Request::Create { .. }
+            | Request::Delete { .. }
+            | Request::Configure { .. }
+            | Request::AddPartitions { .. }
+            | Request::Trim { .. }
+            | Request::Access(_)
+    );
+    let address = (audit::address_of(call.number), 0).into();
+    (is_change && broker.limited_client().is_none())
+        .then(|| broker.serve_from(Principal::User(METERED.to_owned()), Some(address)))
 }
 
 /// Waits until the quota allows the batches of a request.

@@ -1,6 +1,7 @@
 //! Tells the checkers about the generations of a channel: where their logs start and end.
 
 use tidelog_consensus::core::Committed;
+use tidelog_state::audit::{CHANGES, is_audit_log};
 use tidelog_state::channels::Channel;
 use tidelog_state::command::{Command, decode};
 use tidelog_state::logs::LogCommand;
@@ -79,6 +80,9 @@ impl World {
                         self.schedule.now(),
                     )?;
                     self.oracles.compaction.appended(*log, *base_offset, batch);
+                    if is_audit_log(log.generation) && log.partition == CHANGES {
+                        self.oracles.audit.appended(batch)?;
+                    }
                 }
                 Ok(())
             }

@@ -62,6 +62,11 @@ impl World {
                     self.oracles.generation_isolation.sent(log, content(batch));
                 }
             }
+            Request::Create { .. }
+                if self.handle(call.node).is_some_and(|node| node.catalogue().takes_addresses()) =>
+            {
+                self.oracles.audit.expects_address(call.number);
+            }
             Request::Post(post) => self.oracles.idempotency.sent(posted(post)),
             Request::Access(change) => {
                 if let Some((effect, exists)) = rule_of_guest(change) {
@@ -174,6 +179,12 @@ impl World {
                 let is_allowed = matches!(response, Response::Done);
                 self.coverage.note(if is_allowed { Seen::GuestAllowed } else { Seen::GuestDenied });
                 self.oracles.permissions.decided(call.node, is_allowed, served.began)?;
+            }
+            (Request::Create { channel, .. }, Response::Done) => {
+                self.oracles.audit.created(call.number, &channel.name)
+            }
+            (Request::Delete { name, generation }, Response::Done) => {
+                self.oracles.audit.deleted(name, *generation)
             }
             (Request::Post(post), Response::Posted(appended)) => {
                 self.oracles.idempotency.answered(posted(post), appended, self.schedule.now())?;

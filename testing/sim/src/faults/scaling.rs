@@ -108,7 +108,7 @@ impl World {
                 .nodes
                 .values()
                 .all(|state| state.damaged_files.is_empty() && self.is_whole(catalogue, state.id));
-        let generations: Vec<_> = catalogue.channels().map(|channel| channel.generation).collect();
+        let generations: Vec<_> = catalogue.channels_of_clients().map(|channel| channel.generation).collect();
         let generation = self.scaling.chance.pick(&generations)?;
         let count = self.scaling.chance.pick(&[1, 3, 5]).filter(|count| *count > 1 || is_intact)?;
         if count == 1 {

@@ -40,6 +40,7 @@
 //! | [`broker::idempotency`] | an append with an idempotency key is stored once |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
 //! | [`broker::membership`] | a member keeps its place and its partitions during its session |
+//! | [`broker::audit`] | each confirmed change has its record in the audit log |
 //! | [`broker::permissions`] | a removed right ends within 10 s |
 //!
 //! [`raft::raft_logs`], [`segments`], [`broker::register`] and [`history`] are not checkers. They provide data to the checkers.
@@ -72,6 +73,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use tidelog_engine::transactions::TransactionStep;
+use tidelog_state::audit::is_audit_log;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 /// The result of a check.
@@ -128,6 +130,7 @@ pub(crate) struct Oracles {
     pub(crate) splits: splits::Splits,
     pub(crate) log_start: log_start::LogStart,
     pub(crate) compaction: compaction::Compaction,
+    pub(crate) audit: broker::audit::Audit,
     pub(crate) delivery: broker::delivery::Delivery,
     pub(crate) idempotency: broker::idempotency::Idempotency,
     pub(crate) committed_offsets: broker::committed_offsets::CommittedOffsets,
@@ -174,12 +177,13 @@ impl Oracles {
     }
 
     /// Checks that a client has sent a batch to `log`, or that the end of a transaction has put it there. Dead letters
-    /// have their own checker.
+    /// and the audit log have their own checkers.
     ///
     /// # Errors
     /// Neither is true.
     pub(crate) fn origin(&self, node: NodeId, log: LogId, read: &history::Read) -> Result<()> {
         match read.step {
+            None if is_audit_log(log.generation) => Ok(()),
             None if self.queues.has_letters(log) || self.idempotency.was_sent(log, read.content) => Ok(()),
             // A disk may have interrupted a `Finish` that no replica has applied yet.
             Some(TransactionStep::End(_)) if read.first >= self.continuation.end(log) => Ok(()),

@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod audit;
 mod backups;
 mod broker;
 mod bugs;
@@ -105,6 +106,7 @@ impl Cluster {
         (settings.network.bytes_per_second, settings.network.lossy_node) = (None, None);
         (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
         settings.tolerates_pauses = true;
+        settings.audits = false;
         settings.scaling = ScalingSettings::default();
         settings.encryption = EncryptionSettings::default();
         let processes = Processes::new(chance.fork(1), settings.disk_micros);

@@ -29,7 +29,7 @@ const RANGES: [(&str, &[&str]); 16] = [
     ("broker/schemas/", &["E17"]),
     ("broker/oidc/", &["E27"]),
     // The command line had E3402 first.
-    ("broker/core/", &["E21", "E22", "E24", "E25", "E26", "E27", "E3402"]),
+    ("broker/core/", &["E21", "E22", "E24", "E25", "E26", "E27", "E3402", "E28"]),
     ("broker/mirror/", &["E25"]),
     ("frontends/", &["E21", "E22", "E26", "E27"]),
     ("protocol/client/", &["E31"]),

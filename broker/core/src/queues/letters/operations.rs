@@ -126,10 +126,12 @@ impl WorkQueues<'_> {
         if let count @ 1.. = settled.done.len() {
             let verb = if action == DeadLetterAction::Retry { "retried" } else { "discarded" };
             let (group, log) = (quoted(group), handle.describe_log(log));
-            self.context.note_event(
-                EventKind::Group,
-                format!("{verb} {count} dead letters of share group {group} in {log}"),
-            );
+            self.context
+                .record_event(
+                    EventKind::Group,
+                    format!("{verb} {count} dead letters of share group {group} in {log}"),
+                )
+                .await;
         }
         Ok(settled)
     }

@@ -29,20 +29,32 @@ struct Waiting {
 }
 
 impl Outbox {
-    /// Adds a note, unless too many wait, or it is a loss that waits already.
-    pub(super) fn push(&self, note: Note) {
+    /// Adds a note, unless too many wait, or it is a loss that waits already. Returns its number.
+    pub(super) fn push(&self, note: Note) -> Option<u64> {
+        let mut number = None;
         self.0.send_if_modified(|waiting| {
             if key_of(&note).is_some_and(|key| waiting.notes.iter().any(|other| key_of(other) == Some(key))) {
                 return false;
             }
-            let limit = if matches!(note.topic, Topic::Event { .. }) { EVENTS_MAX } else { NOTES_MAX };
+            let limit = if matches!(note.topic, Topic::Event { .. } | Topic::Request { .. }) {
+                EVENTS_MAX
+            } else {
+                NOTES_MAX
+            };
             let fits = waiting.notes.len() < limit;
+            number = fits.then(|| waiting.first + wide(waiting.notes.len()));
             match fits {
                 true => waiting.notes.push_back(note),
                 false => waiting.dropped += 1,
             }
             fits
         });
+        number
+    }
+
+    /// Completes once the note with this number has left.
+    pub(super) async fn sent(&self, number: u64) {
+        drop(self.0.subscribe().wait_for(|waiting| waiting.first > number).await);
     }
 
     /// Completes once a note waits.
@@ -96,8 +108,9 @@ mod tests {
         let outbox = Outbox::default();
         let note = |topic| Note::new(TimestampMs(1), topic, "text");
         let loss = note(Topic::Loss { key: "key".to_owned(), affected: Affected::default() });
-        (0..EVENTS_MAX + 5)
-            .for_each(|_| outbox.push(note(Topic::Event { kind: EventKind::Leader, actor: None })));
+        for _ in 0..EVENTS_MAX + 5 {
+            outbox.push(note(Topic::Event { kind: EventKind::Leader, actor: None }));
+        }
         outbox.push(loss.clone());
         outbox.push(loss.clone());
         let (mut sent, mut dropped) = (Vec::new(), None);

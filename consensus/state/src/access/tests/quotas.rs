@@ -40,7 +40,7 @@ fn each_rate_changes_by_itself_and_a_repeated_change_makes_no_event() {
     for change in
         [set(alice(), WRITING), set(alice(), READING), set(alice(), READING), replace(alice(), READING)]
     {
-        let cause = Cause { node: NodeId(1), time: TimestampMs(5), actor: None, reason: None };
+        let cause = Cause { node: NodeId(1), time: TimestampMs(5), actor: None, reason: None, address: None };
         assert_eq!(catalogue.apply(command(change).caused_by(cause)), Outcome::Noted);
     }
     let texts: Vec<String> = catalogue.events(Some(0), 10).0.into_iter().map(|event| event.text).collect();

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use tidelog_messages::access::{Acl, Effect, Operation};
-use tidelog_messages::protocol::{Event, EventKind};
+use tidelog_messages::protocol::{EVENT_TEXT_BYTES_MAX, Event, EventKind};
 use tidelog_messages::quotas::{Direction, Entity};
 use tidelog_wire::ids::{Generation, NodeId};
 
@@ -52,9 +52,11 @@ impl Catalogue {
             }
             _ => return,
         };
-        let (Some(text), Cause { node, time, actor, reason }) = (text, cause) else { return };
+        let (Some(text), Cause { node, time, actor, reason, address }) = (text, cause) else { return };
         let text = text + &reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
-        self.events.push(Event { number: 0, time, node, kind, actor, text });
+        let further =
+            if self.audits() { Change { before, after: self }.unnamed(command, &text) } else { Vec::new() };
+        self.record_change(Event { number: 0, time, node, kind, actor, text }, address.as_ref(), further);
     }
 }
 
@@ -65,6 +67,34 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
+    /// Texts that name the created or deleted channels for which `text` has no space.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other commands have one channel at most")]
+    fn unnamed(&self, command: &MetaCommand, text: &str) -> Vec<String> {
+        let is_live =
+            |catalogue: &Catalogue, name: &str| catalogue.channel(name).is_some_and(Channel::is_live);
+        let (verb, names): (_, BTreeSet<&str>) = match command {
+            MetaCommand::CreateChannels { channels, .. } => {
+                ("created", channels.iter().map(|new| new.name.as_str()).collect())
+            }
+            MetaCommand::DeleteChannels(generations) => (
+                "deleted",
+                generations.iter().filter_map(|generation| self.before.name_of(*generation)).collect(),
+            ),
+            _ => return Vec::new(),
+        };
+        let changed =
+            names.into_iter().filter(|name| is_live(self.before, name) != is_live(self.after, name));
+        let mut texts: Vec<String> = Vec::new();
+        for name in changed.map(quoted).filter(|name| !text.contains(name)) {
+            match texts.last_mut().filter(|last| last.len() + ", ".len() + name.len() <= EVENT_TEXT_BYTES_MAX)
+            {
+                Some(last) => last.extend([", ", &name]),
+                None => texts.push(format!("also {verb} {name}")),
+            }
+        }
+        texts
+    }
+
     fn created(&self, outcome: &Outcome, settings: &Settings, start: &ChannelStart) -> Option<String> {
         let Outcome::ChannelsCreated(results) = outcome else { return None };
         let created: Vec<&Channel> =

@@ -47,12 +47,13 @@ pub struct Cause {
     pub actor: Option<String>,
     /// Why the cluster does so. It follows "because" in the text of the event.
     pub reason: Option<String>,
+    /// The IP address of the client, for the audit log. It needs apply version 3.
+    pub address: Option<String>,
 }
 
 encode_struct! {
     Sender { node, incarnation, boot_epoch }
     Note { time, topic, text: text EVENT_TEXT_BYTES_MAX }
-    Cause { node, time, actor, reason }
 }
 
 encode_enum! {
@@ -68,6 +69,8 @@ encode_enum! {
         3 = DrillFailed { log: LogId, records: Range<Offset> },
         /// The archive can restore the records of the drill that failed at this time.
         4 = Verified { log: LogId, failed: TimestampMs },
+        /// The event of a change that a client at this IP address has asked for. It needs apply version 3.
+        5 = Request { kind: EventKind, actor: Option<String>, address: String },
     }
 }
 
@@ -76,6 +79,10 @@ impl Note {
     #[must_use]
     pub fn new(time: TimestampMs, topic: Topic, text: &str) -> Self {
         Self { time, topic, text: one_line(text, EVENT_TEXT_BYTES_MAX) }
+    }
+
+    pub(crate) const fn has_address(&self) -> bool {
+        matches!(self.topic, Topic::Request { .. })
     }
 }
 

@@ -3,6 +3,7 @@
 //! 1. An event comes from the note of a node (`super::notes`), or from a change (`super::audit`).
 //! 2. It gets the next number. Each kind keeps its newest events, within limits of its own. So a storm of
 //!    elections never pushes out who changed a permission.
+//! 3. In a cluster with an audit log, a full kind drops an event of its busiest actor. So no tenant pushes out the changes of others.
 //!
 //! The events are in persistent maps. So a change of the catalogue copies none of them.
 
@@ -30,6 +31,14 @@ pub(crate) struct Events {
     pub(super) senders: BTreeMap<NodeId, ((Incarnation, BootEpoch), u64)>,
 }
 
+/// Which event a full kind drops.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Eviction {
+    Oldest,
+    /// The oldest one of the actor whose events take the most space.
+    OfBusiestActor,
+}
+
 /// The events of one kind, by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct OfKind {
@@ -43,6 +52,21 @@ impl OfKind {
         self.events.insert_mut(event.number, event);
     }
 
+    /// Never the newest event, whose number the next one continues.
+    fn next_to_drop(&self, eviction: Eviction) -> Option<&Event> {
+        let mut older = self.events.values().take(self.events.size().saturating_sub(1));
+        if matches!(eviction, Eviction::Oldest) {
+            return older.next();
+        }
+        // The space that each actor takes, and its oldest event. A short event counts as its part of the limit of events.
+        let mut actors: BTreeMap<Option<&str>, (usize, u64)> = BTreeMap::new();
+        for event in older {
+            let space = bytes_of(event).max(EVENT_BYTES_PER_KIND_MAX / EVENTS_PER_KIND_MAX);
+            actors.entry(event.actor.as_deref()).or_insert((0, event.number)).0 += space;
+        }
+        self.events.get(&actors.into_values().max()?.1)
+    }
+
     fn is_too_large(&self) -> bool {
         self.events.size() > EVENTS_PER_KIND_MAX || self.bytes > EVENT_BYTES_PER_KIND_MAX
     }
@@ -53,20 +77,21 @@ fn bytes_of(event: &Event) -> usize {
 }
 
 impl Events {
-    /// Adds `event` under the next number.
-    pub(super) fn push(&mut self, event: Event) {
-        let Some(number) = self.last().checked_add(1) else { return };
+    /// Adds `event` under the next number, and returns it as the list has it.
+    pub(super) fn push(&mut self, event: Event, eviction: Eviction) -> Option<Event> {
+        let number = self.last().checked_add(1)?;
         let actor = event.actor.map(|actor| one_line(&actor, TEXT_BYTES_MAX));
         let event = Event { number, actor, text: one_line(&event.text, EVENT_TEXT_BYTES_MAX), ..event };
         let of_kind = self.kinds.entry(event.kind).or_default();
-        of_kind.insert(event);
+        of_kind.insert(event.clone());
         while of_kind.is_too_large()
             && let Some((oldest, bytes)) =
-                of_kind.events.first().map(|(number, old)| (*number, bytes_of(old)))
+                of_kind.next_to_drop(eviction).map(|old| (old.number, bytes_of(old)))
         {
             of_kind.bytes -= bytes;
             of_kind.events.remove_mut(&oldest);
         }
+        Some(event)
     }
 
     pub(super) fn last(&self) -> u64 {

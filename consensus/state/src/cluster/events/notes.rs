@@ -12,6 +12,7 @@ use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::lengths::wide;
 
 use super::command::{Note, Sender, Topic};
+use super::list::Eviction;
 use super::losses::Loss;
 use crate::machine::catalogue::Catalogue;
 use crate::outcome::{Outcome, Refusal};
@@ -56,7 +57,12 @@ impl Catalogue {
     }
 
     fn record_note(&mut self, node: NodeId, Note { time, topic, text }: Note) {
+        let mut address = None;
         let (kind, actor, is_new) = match topic {
+            Topic::Request { kind, actor, address: of_client } => {
+                address = Some(of_client);
+                (kind, actor, true)
+            }
             Topic::Event { kind, actor } => (kind, actor, true),
             Topic::Loss { key, affected } => {
                 (EventKind::Loss, None, self.losses.add(key, time, &text, affected))
@@ -67,8 +73,24 @@ impl Catalogue {
             }
             Topic::Verified { log, failed } => (EventKind::Drill, None, self.clear_drill(log, failed)),
         };
-        if is_new {
-            self.events.push(Event { number: 0, time, node, kind, actor, text });
+        let event = Event { number: 0, time, node, kind, actor, text };
+        if event.actor.is_some() || address.is_some() {
+            self.record_change(event, address.as_ref(), Vec::new());
+        } else if is_new {
+            self.add_event(event);
+        }
+    }
+
+    fn add_event(&mut self, event: Event) -> Option<Event> {
+        let eviction = if self.audits() { Eviction::OfBusiestActor } else { Eviction::Oldest };
+        self.events.push(event, eviction)
+    }
+
+    /// Adds the event of a change, and lets it wait for the audit log. That also gets the `further` texts of the change.
+    pub(super) fn record_change(&mut self, event: Event, address: Option<&String>, further: Vec<String>) {
+        let Some((event, outbox)) = self.add_event(event).zip(self.audit.as_mut()) else { return };
+        for text in std::iter::once(event.text.clone()).chain(further) {
+            outbox.push(Event { text, ..event.clone() }, address.cloned());
         }
     }
 

@@ -43,7 +43,13 @@ fn loss(catalogue: &Catalogue, key: &str, partition: u32) -> (Topic, &'static st
 }
 
 fn by_ann(command: MetaCommand) -> MetaCommand {
-    command.caused_by(Cause { node: NodeId(1), time: TIME, actor: Some("user:ann".to_owned()), reason: None })
+    command.caused_by(Cause {
+        node: NodeId(1),
+        time: TIME,
+        actor: Some("user:ann".to_owned()),
+        reason: None,
+        address: None,
+    })
 }
 
 fn texts(catalogue: &Catalogue) -> Vec<String> {

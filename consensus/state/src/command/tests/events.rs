@@ -3,12 +3,13 @@
 use tidelog_messages::protocol::{Affected, AffectedChannel, EventKind};
 
 use super::*;
+use crate::audit::AuditCommand;
 use crate::cluster::events::{Cause, Note, Sender, Topic, listed, one_line, quoted};
 use crate::command::meta::Proposer;
 
 pub(super) fn cause() -> Cause {
     let (actor, reason) = (Some("user:ann".to_owned()), Some("why".to_owned()));
-    Cause { node: NodeId(2), time: TimestampMs(1000), actor, reason }
+    Cause { node: NodeId(2), time: TimestampMs(1000), actor, reason, address: None }
 }
 
 pub(super) fn golden() -> Vec<Golden> {
@@ -26,6 +27,22 @@ pub(super) fn golden() -> Vec<Golden> {
         case!("record-notes", Command::Meta(MetaCommand::Record { sender, first: 3, notes })),
         case!("acknowledge-loss", Command::Meta(MetaCommand::AcknowledgeLoss { number: 4 })),
         case!("audited", Command::Meta(MetaCommand::DrainNode { node: NodeId(1) }.caused_by(cause()))),
+    ]
+}
+
+pub(super) fn golden_of_audit() -> Vec<Golden> {
+    let sender = Sender { node: NodeId(2), incarnation: Incarnation(0x1122), boot_epoch: BootEpoch(7) };
+    let topic =
+        Topic::Request { kind: EventKind::Trim, actor: cause().actor, address: "10.0.0.7".to_owned() };
+    let notes = vec![Note::new(TimestampMs(1000), topic, "a")];
+    let with_address = Cause { address: Some("10.0.0.7".to_owned()), ..cause() };
+    let drain = MetaCommand::DrainNode { node: NodeId(1) }.caused_by(with_address);
+    let audit = |command| Command::Meta(MetaCommand::ChangeAudit(command));
+    vec![
+        case!("format-3", "create-audit-log", audit(AuditCommand::Create { uuid: ChannelUuid(0xa0d1) })),
+        case!("format-3", "audit-written", audit(AuditCommand::Written { last: 9 })),
+        case!("format-3", "audited-with-address", Command::Meta(drain)),
+        case!("format-3", "record-request", Command::Meta(MetaCommand::Record { sender, first: 3, notes })),
     ]
 }
 

@@ -16,7 +16,7 @@ fn each_sample_keeps_its_apply_version_also_with_a_cause() {
         mirrors::golden(),
     ]
     .concat();
-    for (version, samples) in [(1, golden_of_first_release()), (2, second)] {
+    for (version, samples) in [(1, golden_of_first_release()), (2, second), (3, events::golden_of_audit())] {
         for (name, _, command) in samples {
             assert_eq!(command.since(), version, "{name}");
             if let Command::Meta(command) = command {
