@@ -34,6 +34,9 @@ struct Arguments {
     /// Simulate only the seeds of the range that force splits.
     #[arg(long, conflicts_with_all = ["seed", "defects"])]
     splits: bool,
+    /// Simulate only the seeds of the range that have an audit log.
+    #[arg(long, conflicts_with_all = ["seed", "defects"])]
+    audited: bool,
     /// Simulate only the seeds of the range in which a share group has a filter.
     #[arg(long, conflicts_with_all = ["seed", "defects"])]
     filters: bool,
@@ -115,6 +118,7 @@ fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
     let chosen = |seed| {
         has_focus(seed, arguments.focus)
             && (!arguments.splits || Settings::of(seed).scaling.has_splits())
+            && (!arguments.audited || Settings::of(seed).audits)
             && (!arguments.filters || Settings::of(seed).queues.has_filters())
             && (!arguments.encrypted || Settings::of(seed).encryption.is_used())
     };

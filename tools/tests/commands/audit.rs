@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::process::Stdio;
 
 use serde_json::Value;
 use tidelog_testkit::eventually;
@@ -23,12 +24,12 @@ fn two_tenants() -> (Cluster, String) {
     let address =
         cluster.up()["nodes"][0]["admin"].as_str().unwrap().trim_start_matches("http://").to_owned();
     cluster
-        .wait_for(&["channel", "describe", AUDIT_LOG], "the audit log", |found| found["state"] == "active");
+        .wait_for(&["channel", "describe", AUDIT_LOG], "the audit log", |found| found["name"] == AUDIT_LOG);
     for (user, channel) in [("ann", "payroll"), ("shop", "orders")] {
-        cluster.send_with(
-            &["user", "set", user, "--password-file", "-"],
-            format!("password-of-{user}").as_bytes(),
-        );
+        let mut command = cluster.command(&["user", "set", user, "--password-file", "-"]);
+        let mut setting = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        write!(setting.stdin.take().unwrap(), "password-of-{user}").unwrap();
+        assert!(setting.wait().unwrap().success());
         cluster.create(channel, &[]);
         cluster.json(&["acl", "add", &format!("user:{user}"), "all", &format!("channel:{channel}")]);
     }

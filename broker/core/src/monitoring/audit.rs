@@ -4,8 +4,8 @@
 //!   So no failover loses one.
 //! - **Activity** waits in the memory of its node, which appends it once a second.
 //!
-//! The idempotency key of an append is its content, so a repetition stores nothing twice. A new leader may form another batch of
-//! the same changes. Readers recognize those by their sequence numbers.
+//! An append with an unknown outcome is repeated, so a record may appear twice. Idempotency keys would prevent most of that, but
+//! clients could fill their table, and so stop the audit log.
 //!
 //! No request waits for this module.
 //!
@@ -142,13 +142,10 @@ impl Writer {
             return false;
         };
         drop(catalogue);
-        // Each attempt has the same batch, and so the same key.
-        while let Err(error) = self.append(CHANGES, &batch).await {
+        if let Err(error) = self.append(CHANGES, &batch).await {
             tracing::debug!(%error, "the audit log has not taken the changes yet");
-            if !self.leads(handle) || handle.catalogue().audit_log().is_none() {
-                return false;
-            }
             self.own.effects().sleep(PAUSE).await;
+            return false;
         }
         while self.leads(handle) {
             let written = Command::Meta(MetaCommand::ChangeAudit(AuditCommand::Written { last }));
@@ -224,11 +221,7 @@ impl Writer {
                 ..NewRecord::default()
             })
             .collect();
-        let key = lines.concat();
-        let append = ChannelAppend {
-            idempotency_key: Some(key.as_bytes()),
-            ..ChannelAppend::of(AUDIT_CHANNEL, &records)
-        };
+        let append = ChannelAppend::of(AUDIT_CHANNEL, &records);
         Box::pin(self.records.serve(&self.own).append_to_channel(append)).await.map(drop)
     }
 }

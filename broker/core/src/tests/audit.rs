@@ -126,7 +126,7 @@ async fn not_even_an_administrator_writes_trims_or_deletes_the_audit_log() {
     let error = admin.append_records(ChannelAppend::of(AUDIT_CHANNEL, &forged)).await.unwrap_err();
     assert!(error.message.starts_with("E2870"), "{error}");
 
-    channels.change_settings(AUDIT_CHANNEL, &set("retention.ms", "365d"), false).await.unwrap();
+    channels.change_settings(AUDIT_CHANNEL, &set("retention.ms", "31536000000"), false).await.unwrap();
     let found = recorded(&admin, changes, 1, &["text"]).await;
     assert_eq!(found, [json!(["configured channel `__tidelog_audit`: retention.ms=31536000000"])]);
 }

@@ -181,10 +181,10 @@ impl World {
                 self.oracles.permissions.decided(call.node, is_allowed, served.began)?;
             }
             (Request::Create { channel, .. }, Response::Done) => {
-                self.oracles.audit.created(call.number, &channel.name)
+                self.oracles.audit.created(call.number, &channel.name);
             }
             (Request::Delete { name, generation }, Response::Done) => {
-                self.oracles.audit.deleted(name, *generation)
+                self.oracles.audit.deleted(name, *generation);
             }
             (Request::Post(post), Response::Posted(appended)) => {
                 self.oracles.idempotency.answered(posted(post), appended, self.schedule.now())?;
