@@ -21,7 +21,7 @@ def test_verify_and_repair_need_no_key_and_dump_takes_no_missing_key_for_damage(
         for file in (right, wrong):
             file.touch(0o600)
             file.write_bytes(base64.encodebytes(os.urandom(32)))
-        cluster.start_alone(encryption_key_file=right, kafka_listen="127.0.0.1:0")
+        cluster.start_alone(encryption_key_file=right, kafka_listen="127.0.0.1:0", audit_create="false")
         cluster.create("orders")
         cluster.run("produce", "orders", given="plain")
         cluster.run("keys", "enable")

@@ -10,6 +10,7 @@ use tidelog_engine::encryption::WrappedKey;
 use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, OfflineError};
 use tidelog_engine::replica::{Checkpoint, EntryId, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
+use tidelog_state::audit::is_audit_log;
 use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::{Positions, Uncovered};
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
@@ -156,7 +157,7 @@ impl Source {
         OperationError::BadSource { path: self.dirs.first().cloned().unwrap_or_default(), why }
     }
 
-    /// The channel to import: the one that was named, that the nodes called `channel`, or the only one.
+    /// The channel to import: the one that was named, that the nodes called `channel`, or the only one of a client.
     pub(super) fn generation(&self, channel: &str, wanted: Option<Generation>) -> Result<Generation> {
         let found: BTreeSet<Generation> =
             self.logs.iter().filter_map(|files| files.log).map(|log| log.generation).collect();
@@ -168,13 +169,14 @@ impl Source {
             name.map_or_else(|| generation.to_string(), |name| format!("{generation} ({name})"))
         };
         let all = || found.iter().map(describe).collect::<Vec<_>>().join(", ");
+        let of_clients: Vec<Generation> = found.iter().copied().filter(|one| !is_audit_log(*one)).collect();
         match (wanted.or(named.map(|channel| channel.generation)), found.first()) {
             (_, None) => Err(self.refused("it has no log".to_owned())),
             (Some(chosen), _) if found.contains(&chosen) => Ok(chosen),
             (Some(chosen), _) => {
                 Err(self.refused(format!("it has no log of generation {chosen}; it has: {}", all())))
             }
-            (None, Some(only)) if found.len() == 1 => Ok(*only),
+            (None, _) if let [only] = of_clients.as_slice() => Ok(*only),
             (None, _) => {
                 Err(self.refused(format!("it has several channels, name one with --generation: {}", all())))
             }
