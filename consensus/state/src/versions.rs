@@ -38,6 +38,9 @@ pub const TRANSACTIONS_VERSION: u16 = 2;
 /// The apply version that introduced rules that deny, or name a role or a range of addresses.
 pub const DENIALS_VERSION: u16 = 2;
 
+/// The apply version that introduced the audit log, and the addresses of clients in entries.
+pub const AUDIT_VERSION: u16 = 3;
+
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
 

@@ -141,6 +141,7 @@ fn settings(shape: Shape, chance: &mut Chance) -> Settings {
         scrub_micros: 600_000_000,
         drill_micros: 600_000_000,
         has_cluster_settings: false,
+        audits: false,
         ..Settings::of(chance.draw())
     }
 }

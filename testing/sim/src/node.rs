@@ -338,6 +338,7 @@ impl SimNode {
         let limits = Limits { unfinished_records, ..self.limits };
         let broker = Arc::new(Broker::new(self.id, limits, admins, Arc::clone(&metrics), effects));
         let (starting, attaching) = (process.clone(), Arc::clone(&broker));
+        let audits = settings.audits;
         process.spawn(Box::pin(async move {
             match Node::start(config).await {
                 Ok(handle) => {
@@ -345,6 +346,9 @@ impl SimNode {
                     attaching.attach(handle.clone());
                     if let Some(local) = &local {
                         attaching.follow_settings(local);
+                    }
+                    if audits {
+                        attaching.start_audit_log(true);
                     }
                     starting.report(Report::Started(handle));
                     // An error means that the node has stopped.

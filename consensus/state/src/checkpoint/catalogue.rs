@@ -15,6 +15,7 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::zones::ZONES_MAX;
 
 use crate::access::{USERS_MAX, check_acl, check_user, read_acls, write_acls};
+use crate::audit::is_audit_log;
 use crate::channels::settings::Settings;
 use crate::channels::{
     CHANNELS_MAX, Channel, ChannelState, DEFAULTS_MAX, ENDED_GENERATIONS_MAX, EndedGeneration,
@@ -53,6 +54,8 @@ const WITH_MIRRORS: u16 = 9;
 const WITH_KEYS: u16 = 10;
 /// The version of a catalogue that has had cluster settings, or a trial of them.
 const WITH_SETTINGS: u16 = 11;
+/// The version of the catalogue of a cluster with an audit log.
+const WITH_AUDIT: u16 = 12;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -98,7 +101,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, 10 with encryption, or 11 with cluster settings; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, 10 with encryption, 11 with cluster settings, or 12 with an audit log; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -140,6 +143,7 @@ impl Catalogue {
     /// | `unsettled`       | list | generation (8), list of partitions (4) that have not reported this revision; ascending |
     /// | `keys`            | list | from version 10 on, optional: see `docs/formats/raft-log.md` |
     /// | `cluster_settings` | list | from version 11 on: see `docs/formats/raft-log.md` |
+    /// | `audit`           | list | from version 12 on, optional: generation (8), last sequence number (8), list of: sequence number (8), event, optional text address; ascending |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -194,12 +198,17 @@ impl Catalogue {
         if self.state_version() >= WITH_SETTINGS {
             out.put(&*self.cluster_settings);
         }
+        if self.state_version() >= WITH_AUDIT {
+            out.put(&self.audit);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.cluster_settings.revision() > 0 {
+        if self.audit.is_some() {
+            WITH_AUDIT
+        } else if self.cluster_settings.revision() > 0 {
             WITH_SETTINGS
         } else if self.keys.is_some() {
             WITH_KEYS
@@ -231,7 +240,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_SETTINGS).contains(&version) {
+        if !(STATE_VERSION..=WITH_AUDIT).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -254,7 +263,8 @@ impl Catalogue {
             catalogue.admit(channel)?;
         }
         for (generation, channel) in from.map("ended", ENDED_GENERATIONS_MAX)? {
-            if !catalogue.was_minted(generation) || catalogue.channels.contains_key(&generation) {
+            let may_be_minted = catalogue.was_minted(generation) || is_audit_log(generation);
+            if !may_be_minted || catalogue.channels.contains_key(&generation) {
                 return Err(MalformedField { field: "ended", problem: "a generation that has not ended" });
             }
             catalogue.remember(generation, channel);
@@ -307,6 +317,16 @@ impl Catalogue {
         }
         if version >= WITH_SETTINGS {
             self.cluster_settings = Arc::new(from.get("cluster_settings")?);
+        }
+        if version >= WITH_AUDIT {
+            self.audit = from.get("audit")?;
+        }
+        // The field that knows the generations of audit logs comes after the channels.
+        if self.channels.keys().chain(self.ended.keys()).any(|generation| !self.was_minted(*generation)) {
+            return Err(MalformedField {
+                field: "channels",
+                problem: "a generation that was never assigned",
+            });
         }
         Ok(())
     }
@@ -377,7 +397,7 @@ impl Catalogue {
 
     fn admit(&mut self, channel: Channel) -> Result<(), MalformedField> {
         let wrong = |problem| Err(MalformedField { field: "channels", problem });
-        if !self.was_minted(channel.generation) {
+        if !self.was_minted(channel.generation) && !is_audit_log(channel.generation) {
             return wrong("a generation that was never assigned");
         }
         if self.names.contains_key(&channel.name) {

@@ -31,6 +31,7 @@ use tidelog_wire::ids::{
 };
 
 use crate::access::{self, Acls};
+use crate::audit::{self, is_audit_log};
 use crate::channels::settings::Settings;
 use crate::channels::{Channel, EndedGeneration, RecentEnds};
 use crate::cluster::events::{self, FailedDrill};
@@ -104,6 +105,8 @@ pub struct Catalogue {
     /// `None` if the cluster does not encrypt.
     pub(crate) keys: Option<Keys>,
     pub(crate) cluster_settings: Arc<ClusterSettings>,
+    /// `None` until the cluster has an audit log.
+    pub(crate) audit: Option<audit::Outbox>,
 }
 
 impl Catalogue {
@@ -164,6 +167,7 @@ impl Catalogue {
             mirrors: Mirrors::default(),
             keys: None,
             cluster_settings: Arc::default(),
+            audit: None,
         }
     }
 
@@ -217,6 +221,7 @@ impl Catalogue {
             MetaCommand::DeleteChannels(generations) => Ok(self.delete_channels(generations)),
             MetaCommand::ChangeKeys(change) => self.change_keys(change),
             MetaCommand::ChangeSettings(change) => self.change_settings(change),
+            MetaCommand::ChangeAudit(command) => self.change_audit(command),
             MetaCommand::MintProducer => self.mint_producer(),
             MetaCommand::ClaimConsumerGroups { group, above, names } => {
                 self.claim_consumer_groups(group, above, names)
@@ -248,7 +253,8 @@ impl Catalogue {
             at_most(GroupInvariant::IdsRise, before, now)?;
         }
         let [generation, _, group, _] = next;
-        let newest = self.channels.last().map_or(0, |(newest, _)| newest.get());
+        let newest =
+            self.channels.keys().rev().find(|one| !is_audit_log(**one)).map_or(0, |newest| newest.get());
         check(newest < generation, GroupInvariant::IdsRise, newest, generation)?;
         let newest = self.groups.last_key_value().map_or(0, |(newest, _)| newest.get());
         check(newest < group, GroupInvariant::IdsRise, newest, group)

@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod audit;
 mod backups;
 mod broker;
 mod bugs;
@@ -107,6 +108,7 @@ impl Cluster {
         (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
         settings.tolerates_pauses = true;
         settings.has_cluster_settings = false;
+        settings.audits = false;
         settings.scaling = ScalingSettings::default();
         settings.encryption = EncryptionSettings::default();
         let processes = Processes::new(chance.fork(1), settings.disk_micros);
