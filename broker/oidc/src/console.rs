@@ -20,7 +20,7 @@ use url::{Url, form_urlencoded};
 
 use crate::error::{Error, quoted};
 use crate::http::{Discovery, Request, in_time};
-use crate::token::Claims;
+use crate::token::{Claims, Unverified};
 use crate::{Login, Provider};
 
 /// Longest time for a login at the provider.
@@ -121,7 +121,8 @@ impl Console {
         let code = field("code").ok_or_else(no_code)?;
         let discovery = self.discover().await?;
         let tokens = self.exchange(&discovery, cookie, code).await.map_err(failed)?;
-        let mut claims = self.provider.claims(&tokens.id_token, &self.settings.client_id).await?;
+        let id_token = Unverified::parse(&tokens.id_token)?;
+        let mut claims = self.provider.claims(id_token, &self.settings.client_id).await?;
         if claims.text("nonce")? != self.derive("nonce", cookie) {
             return Err(refused("the ID token belongs to another login"));
         }

@@ -47,6 +47,11 @@ pub enum Error {
         "E2712 this node cannot complete the login with the OIDC provider: {cause}; retry, or log in with a password"
     )]
     Exchange { cause: String },
+    #[error(
+        "E2830 the token names the {kind} {name}, but names that begin with `{prefix}` belong to another issuer; rename it \
+         at the provider, or change the `{kind}_prefix` of one of the issuers"
+    )]
+    ForeignName { kind: &'static str, name: String, prefix: String },
 }
 
 impl Error {

@@ -66,10 +66,7 @@ impl Discovery {
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let found: Self = Request::get(url).send(environment).await?;
         if found.issuer != issuer {
-            return Err(format!(
-                "it calls itself {}, but `oidc.issuer` is `{issuer}`",
-                quoted(&found.issuer)
-            ));
+            return Err(format!("it calls itself {}, but its `issuer` is `{issuer}`", quoted(&found.issuer)));
         }
         // A provider on another machine must not send the node to a local port without TLS.
         let is_safe =

@@ -1,10 +1,11 @@
-//! Logins with the tokens of an OpenID Connect provider.
+//! Logins with the tokens of OpenID Connect providers.
 //!
-//! [`Provider::verify`] turns a signed token into a [`Login`]. [`Console`] gets such a token for a browser, and checks it
+//! [`Issuers::verify`] turns a signed token into a [`Login`]. [`Console`] gets such a token for a browser, and checks it
 //! with the same code. HTTP, files and the wall clock come from an [`Environment`], and timers from tokio.
 //!
 //! | file | contents |
 //! |---|---|
+//! | `issuers` | chooses the provider of a token, and keeps the names of providers apart |
 //! | `token` | the parts of a token, and the rules for its claims |
 //! | `keys` | the provider's keys, and how long each is trusted |
 //! | `signatures` | gives `jsonwebtoken` the algorithms of `ring` |
@@ -21,6 +22,7 @@
 mod console;
 mod error;
 mod http;
+mod issuers;
 mod keys;
 mod provider;
 mod signatures;
@@ -35,21 +37,26 @@ use std::time::Duration;
 pub use console::{Begun, Console, ConsoleSettings, FLOW_MAX};
 pub use error::Error;
 pub use http::{ANSWER_BYTES_MAX, Answer, Request, is_private_url};
+pub use issuers::{Issuers, Namespace};
 pub use provider::{Provider, Status};
 
 /// Which tokens are accepted, and what they mean.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The exact value of `iss`. The discovery document is below this URL.
+    /// The exact value of `iss`. It is only a name, unless the node needs the discovery document below it.
     pub issuer: String,
+    /// The address of the keys. `None`: the discovery document names it.
+    pub jwks_url: Option<String>,
     /// A value that `aud` must have.
     pub audience: String,
     /// The claim with the name of the user.
     pub user_claim: String,
-    /// What comes before that name.
-    pub user_prefix: String,
+    /// The names that its users get.
+    pub users: Namespace,
     /// A JSON pointer to the roles.
     pub roles_claim: Option<String>,
+    /// The names that its roles get.
+    pub roles: Namespace,
 }
 
 /// Who holds a token.
@@ -57,7 +64,7 @@ pub struct Settings {
 pub struct Login {
     /// The name, with its prefix.
     pub user: String,
-    /// The values of the claim for roles.
+    /// The values of the claim for roles, with their prefix.
     pub roles: BTreeSet<String>,
     /// The time until `exp`. Zero if only the allowance between clocks keeps the token valid.
     pub valid_for: Duration,

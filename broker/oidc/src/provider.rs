@@ -76,12 +76,15 @@ impl Provider {
 
     /// Turns a token into a login. Waits for at most 8 s if its key is unknown.
     pub async fn verify(&self, token: &str) -> Result<Login, Error> {
+        self.login(Unverified::parse(token)?).await
+    }
+
+    pub(crate) async fn login(&self, token: Unverified<'_>) -> Result<Login, Error> {
         self.claims(token, &self.settings.audience).await?.login(&self.settings, self.environment.now())
     }
 
     /// The claims of a valid token for `audience`.
-    pub(crate) async fn claims(&self, token: &str, audience: &str) -> Result<Claims, Error> {
-        let token = Unverified::parse(token)?;
+    pub(crate) async fn claims(&self, token: Unverified<'_>, audience: &str) -> Result<Claims, Error> {
         token.claims.check(&self.settings.issuer, audience, self.environment.now())?;
         let (mut changes, mut verdict) = (self.state.subscribe(), None);
         let arrived = changes.borrow().begun;
@@ -155,11 +158,12 @@ impl Provider {
             Ok(_) => None,
             Err(cause) => Some(cause),
         };
+        let issuer = self.settings.issuer.as_str();
         match (&failure, self.status().failure) {
             (Some(cause), None) => {
-                tracing::warn!(%cause, "cannot refresh the keys of the OIDC provider; retrying");
+                tracing::warn!(issuer, %cause, "cannot refresh the keys of the OIDC provider; retrying");
             }
-            (None, Some(_)) => tracing::info!("the keys of the OIDC provider are current again"),
+            (None, Some(_)) => tracing::info!(issuer, "the keys of the OIDC provider are current again"),
             (Some(_), Some(_)) | (None, None) => {}
         }
         let (has_succeeded, text) = (failure.is_none(), serde_json::to_string(&keys).unwrap_or_default());
@@ -168,7 +172,7 @@ impl Provider {
             *state = State { keys, begun: state.begun, succeeded, failure };
         });
         if has_answered && let Err(cause) = in_time(self.environment.store(text)).await {
-            tracing::warn!(%cause, "cannot store the keys of the OIDC provider; after a restart, tokens may need the provider");
+            tracing::warn!(issuer, %cause, "cannot store the keys of the OIDC provider; after a restart, tokens may need the provider");
         }
         has_succeeded
     }
@@ -177,10 +181,12 @@ impl Provider {
         let environment = &*self.environment;
         if let Some(text) = in_time(environment.configured_keys()).await? {
             return serde_json::from_str(&text)
-                .map_err(|_| "`oidc.jwks_file` has no JSON object with `keys`".to_owned());
+                .map_err(|_| "its `jwks_file` has no JSON object with `keys`".to_owned());
         }
-        Request::get(Discovery::fetch(environment, &self.settings.issuer).await?.jwks_uri)
-            .send(environment)
-            .await
+        let url = match &self.settings.jwks_url {
+            Some(url) => url.clone(),
+            None => Discovery::fetch(environment, &self.settings.issuer).await?.jwks_uri,
+        };
+        Request::get(url).send(environment).await
     }
 }

@@ -1,6 +1,7 @@
 //! A provider in memory, with tokio's paused time.
 
 mod console;
+mod issuers;
 mod keys;
 mod tokens;
 
@@ -13,7 +14,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 use tokio::time::{Instant, advance};
 
-use crate::{Answer, Effect, Environment, Error, Login, Provider, Request, Settings};
+use crate::{Answer, Effect, Environment, Error, Login, Namespace, Provider, Request, Settings};
 
 const ISSUER: &str = "https://login.example.com";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
@@ -73,7 +74,9 @@ impl World {
             issuer: ISSUER.to_owned(),
             audience: "tidelog".to_owned(),
             user_claim: "sub".to_owned(),
-            user_prefix: "sso.".to_owned(),
+            users: Namespace::among("sso.", []),
+            roles: Namespace::among("", []),
+            jwks_url: None,
             roles_claim: Some("/groups".to_owned()),
         };
         change(&mut settings);

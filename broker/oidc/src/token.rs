@@ -108,15 +108,20 @@ impl Claims {
     }
 
     pub(crate) fn login(&self, settings: &Settings, now: Duration) -> Result<Login, Error> {
-        let user = format!("{}{}", settings.user_prefix, self.text(&settings.user_claim)?);
+        let user = settings.users.name("user", self.text(&settings.user_claim)?)?;
         // At some providers, people type their address themselves.
         let is_unverified =
             self.0.get("email_verified").is_some_and(|value| *value != true && *value != "true");
         if settings.user_claim == "email" && is_unverified {
             return Err(Error::claim("email", "is not verified"));
         }
-        let roles = settings.roles_claim.as_ref().map(|pointer| self.roles(pointer)).transpose()?;
-        Ok(Login { user, roles: roles.unwrap_or_default(), valid_for: self.expires()?.saturating_sub(now) })
+        let claimed = settings.roles_claim.as_ref().map(|pointer| self.roles(pointer)).transpose()?;
+        let roles = claimed.iter().flatten().map(|role| settings.roles.name("role", role));
+        Ok(Login {
+            user,
+            roles: roles.collect::<Result<_, _>>()?,
+            valid_for: self.expires()?.saturating_sub(now),
+        })
     }
 
     /// A rule may deny something to a role. So roles that cannot be read never count as none.

@@ -34,13 +34,13 @@ use std::path::{Path, PathBuf};
 
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::suggest::nearest;
 
 pub use crate::listeners::{ByListener, ListenerName, Security};
 pub(crate) use check::Endpoints;
 pub use error::{ConfigError, Origin};
-pub(crate) use keys::{CONNECTIONS_MAX, KEYS, Key};
+pub(crate) use keys::{CONNECTIONS_MAX, Key};
 pub use keys::{LogFormat, Settings};
+pub(crate) use oidc::Issuer;
 
 use sources::{Layer, Text};
 
@@ -49,7 +49,7 @@ use sources::{Layer, Text};
 pub struct Configuration {
     /// The value of each key.
     pub settings: Settings,
-    origins: BTreeMap<&'static str, Origin>,
+    origins: BTreeMap<String, Origin>,
     /// The folder of the configuration file, if there is one.
     folder: Option<PathBuf>,
 }
@@ -142,8 +142,9 @@ impl Configuration {
             let default = Key::named(name).map_or("", |key| key.default);
             written.unwrap_or_else(|| Text { text: default.to_owned(), origin: Origin::Default })
         };
-        let settings = Settings::read(text)?;
-        let origins = KEYS.iter().map(|key| (key.name, text(key.name).origin)).collect();
+        let settings = Settings { oidc_issuers: oidc::further_issuers(layers)?, ..Settings::read(text)? };
+        let origins = layers.iter().flat_map(Layer::keys).map(|name| (name.clone(), text(name).origin));
+        let origins = origins.filter(|(_, origin)| *origin != Origin::Default).collect();
         let configuration = Self { settings, origins, folder: None };
         configuration.check()?;
         Ok(configuration)
@@ -156,17 +157,12 @@ impl Configuration {
         }
         let mut layer = Layer::new();
         if let Some(base) = base {
-            let texts = base.settings.texts().into_iter();
-            layer.extend(texts.map(|(name, text)| (name, Text { text, origin: base.origin(name) })));
+            let texts = base.settings.all_texts().into_iter();
+            layer.extend(texts.map(|(name, text)| (name.clone(), Text { text, origin: base.origin(&name) })));
         }
         for (name, text) in keys {
-            let unknown = || ConfigError::UnknownKey {
-                key: name.clone(),
-                origin: Origin::Program,
-                suggestion: nearest(name, KEYS.iter().map(|key| key.name.to_owned())),
-            };
-            let key = Key::named(name).ok_or_else(unknown)?;
-            layer.insert(key.name, Text { text: text.clone(), origin: Origin::Program });
+            sources::declaration(name, &Origin::Program)?;
+            layer.insert(name.clone(), Text { text: text.clone(), origin: Origin::Program });
         }
         Ok(Self { folder: base.and_then(|base| base.folder.clone()), ..Self::from_layers(&[layer])? })
     }
@@ -187,17 +183,17 @@ impl Configuration {
     pub fn effective(&self) -> String {
         let mut text = String::from("# The effective configuration, and where each value comes from.\n");
         let mut table = "";
-        let mut texts = self.settings.texts();
+        let mut texts = self.settings.all_texts();
         // In TOML, keys without a table come before the first table.
         texts.sort_by_key(|(name, _)| name.contains('.'));
-        for (name, value) in texts {
+        for (name, value) in &texts {
             let (own_table, short) = name.split_once('.').unwrap_or(("", name));
             if own_table != table {
                 text.push_str(&format!("\n[{own_table}]\n"));
                 table = own_table;
             }
             let bare = Key::named(name).is_some_and(|key| (key.is_bare)());
-            let shown = if bare { value } else { toml::Value::String(value).to_string() };
+            let shown = if bare { value.clone() } else { toml::Value::from(value.as_str()).to_string() };
             text.push_str(&format!("{short} = {shown} # {}\n", self.origin(name)));
         }
         text

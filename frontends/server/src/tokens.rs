@@ -1,12 +1,11 @@
-//! Translates between the OIDC provider and the broker, which do not know each other.
+//! Translates between the OIDC providers and the broker, which do not know each other.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tidelog_broker::Tokens;
 use tidelog_messages::protocol::{StaleKeys, TokenError, TokenLogin};
-use tidelog_oidc::{Error, Login, Provider, Status};
+use tidelog_oidc::{Error, Issuers, Login, Status};
 use tidelog_wire::codes::ErrorText;
 
 /// Where the provider sends a browser back to the console.
@@ -15,7 +14,7 @@ pub const RETURN_PATH: &str = "/console/oidc";
 pub const TOKEN_SESSION_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
-pub(crate) struct NodeTokens(pub(crate) Arc<Provider>);
+pub(crate) struct NodeTokens(pub(crate) Issuers);
 
 impl Tokens for NodeTokens {
     fn verify<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<TokenLogin, TokenError>> {
@@ -25,16 +24,27 @@ impl Tokens for NodeTokens {
     }
 
     fn has_keys(&self) -> BoxFuture<'_, bool> {
-        Box::pin(self.0.has_keys())
+        let providers = &self.0.0;
+        if providers.iter().any(|provider| provider.status().has_keys) {
+            return Box::pin(async { true });
+        }
+        let waiting = join_all(providers.iter().map(|provider| provider.has_keys()));
+        Box::pin(async { waiting.await.contains(&true) })
     }
 
-    fn user_prefix(&self) -> &str {
-        &self.0.settings().user_prefix
+    fn user_prefixes(&self) -> Vec<&str> {
+        self.0.0.iter().map(|provider| provider.settings().users.prefix()).collect()
     }
 
     fn stale_keys(&self) -> Option<StaleKeys> {
-        let Status { has_keys, failure } = self.0.status();
-        Some(StaleKeys { cause: failure?, has_keys })
+        let stale = self.0.0.iter().filter_map(|provider| {
+            let Status { has_keys, failure } = provider.status();
+            Some(StaleKeys {
+                cause: format!("issuer `{}`: {}", provider.settings().issuer, failure?),
+                has_keys,
+            })
+        });
+        stale.min_by_key(|stale| stale.has_keys)
     }
 }
 

@@ -19,11 +19,11 @@ impl Client {
         self.ask(node.map_or(Target::Any, Target::Node), typed::check_token(token)).await
     }
 
-    /// Returns how the names of users with tokens begin. `None` if the answering node accepts no tokens.
+    /// Returns how the names of users with tokens begin, for each issuer. Empty if the answering node accepts no tokens.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn token_prefix(&self) -> Result<Option<String>, ClientError> {
-        self.ask(Target::Any, typed::token_prefix()).await
+    pub async fn token_prefixes(&self) -> Result<Vec<String>, ClientError> {
+        self.ask(Target::Any, typed::token_prefixes()).await
     }
 }

@@ -1,11 +1,13 @@
 """Good and bad tokens over SASL, over HTTP and in `tidelog token check`. The gate runs this file, on one node."""
 
+import functools
 import json
 import time
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from system.harness.processes import attempt, until
+from system.harness.processes import attempt, background, until
 from system.logins.signed import NOT_AUTHORIZED, OTHER_MECHANISM, TOKEN, Key, Sasl, http, start
 
 KEY = Key("first")
@@ -86,6 +88,34 @@ def test_the_doctor_warns_of_a_rule_for_every_user(node):
     for rule, warns in [("user:sso.*", False), ("user:*", True)]:
         node.run("acl", "add", rule, "read", "channel:news")
         assert any("covers every token" in note for note in node.report("doctor")["notes"]) == warns
+
+
+def test_several_issuers_have_their_own_keys_and_names(cluster):
+    """Regression: a node refused the name of AD FS as an issuer, although it had the keys from another place."""
+    adfs, pod = "http://adfs.example.com/adfs/services/trust", Key("pod")
+    pod.publish(cluster).replace(cluster.folder / "pods.json")
+    files = functools.partial(SimpleHTTPRequestHandler, directory=cluster.folder)
+    server = cluster.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), files))
+    background(server.serve_forever)
+    cluster.callback(server.shutdown)
+    (cluster.folder / "issuers.toml").write_text(f"""
+        [oidc.issuers]
+        adfs = {{ issuer = "{adfs}", audience = "tidelog", jwks_file = "keys.json" }}
+        down = {{ issuer = "down", audience = "tidelog", jwks_url = "http://127.0.0.1:{server.server_port}/none" }}
+        pods = {{ issuer = "k8s", audience = "tidelog", jwks_url = "http://127.0.0.1:{server.server_port}/pods.json" }}
+    """)
+    start(cluster, KEY, config=cluster.folder / "issuers.toml", access_admins="client:*,user:pods.root")
+
+    tokens = [KEY.token(), KEY.token(iss=adfs), pod.token(iss="k8s")]
+    assert [json.load(http(cluster, token))["user"] for token in tokens] == ["sso.shop", "adfs.shop", "pods.shop"]
+    tokens += [KEY.token(iss=adfs, sub="root"), pod.token(iss="k8s", sub="root")]
+    allowed = [http(cluster, token, "/v1/channels/orders/records").status == 200 for token in tokens]
+    assert allowed == [True, False, False, False, True]
+    Sasl(cluster.servers).log_in(pod.token(iss="k8s"), identity="a=shop")
+    assert "E2830" in Sasl(cluster.servers).refusal(KEY.token(groups=["pods.programs"]))
+    assert "E2704" in Sasl(cluster.servers).refusal(KEY.token(iss="k8s"))
+    until("the stored keys", (cluster.data(0) / "oidc-keys.pods.json").exists)
+    until("the finding names the issuer", lambda: "issuer `down`" in json.dumps(cluster.report("health")))
 
 
 def test_unsafe_settings_are_refused(programs, tmp_path):

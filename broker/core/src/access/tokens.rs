@@ -20,18 +20,24 @@ use super::Access;
 use crate::effects::Later;
 use crate::error::BrokerError;
 
-/// The OIDC provider of a node.
+/// The OIDC providers of a node.
 pub trait Tokens: std::fmt::Debug + Send + Sync {
     /// Checks signature and claims. It may wait some seconds for a new key.
     fn verify<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<TokenLogin, TokenError>>;
 
-    /// Whether the node trusts any key. Without one, it first waits a moment.
+    /// Whether the node trusts any key of any issuer. Without one, it first waits a moment.
     fn has_keys(&self) -> BoxFuture<'_, bool>;
 
-    /// What comes before the provider's name of a user.
-    fn user_prefix(&self) -> &str;
+    /// What comes before the provider's name of a user, for each issuer.
+    fn user_prefixes(&self) -> Vec<&str>;
 
-    /// `None` unless the last refresh of the keys has failed.
+    /// The prefix of the issuer that has vouched for `user`: the longest one that fits.
+    fn prefix_of(&self, user: &str) -> &str {
+        let fitting = self.user_prefixes().into_iter().filter(|prefix| user.starts_with(*prefix));
+        fitting.max_by_key(|prefix| prefix.len()).unwrap_or_default()
+    }
+
+    /// `None` unless the last refresh of some keys has failed. Of several issuers, one without a key comes first.
     fn stale_keys(&self) -> Option<StaleKeys>;
 }
 
@@ -95,9 +101,11 @@ impl<'a> Access<'a> {
         Ok(Answer::Token(self.log_in_with_token(token).await))
     }
 
-    pub(super) fn token_prefix(self) -> Result<Answer, BrokerError> {
+    pub(super) fn token_prefixes(self) -> Result<Answer, BrokerError> {
         self.context.check_cluster(Operation::Describe)?;
-        Ok(Answer::TokenPrefix(self.tokens().map(|tokens| tokens.user_prefix().to_owned())))
+        let tokens = self.tokens();
+        let prefixes = tokens.iter().flat_map(|tokens| tokens.user_prefixes());
+        Ok(Answer::TokenPrefixes(prefixes.map(str::to_owned).collect()))
     }
 
     fn check_holder(self, login: TokenLogin) -> Result<TokenLogin, TokenError> {
@@ -111,8 +119,8 @@ impl<'a> Access<'a> {
             return Err(Refusal::Roles(format!("the role {}", quoted(role))).into());
         }
         // Only an entry with the prefix is meant for a token. `user:*` may be older than the provider.
-        let (prefix, user) =
-            (self.tokens().ok_or(Refusal::NoProvider)?.user_prefix(), Principal::User(login.user.clone()));
+        let prefix = self.tokens().ok_or(Refusal::NoProvider)?.prefix_of(&login.user);
+        let user = Principal::User(login.user.clone());
         let is_meant = |admin: &Principal| matches!(admin, Principal::User(name) if !prefix.is_empty() && name.starts_with(prefix));
         let entries = || self.context.admins().iter().filter(|admin| admin.covers(&user));
         if entries().next().is_some() && !entries().any(is_meant) {

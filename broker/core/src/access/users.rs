@@ -77,7 +77,7 @@ impl Access<'_> {
                 return self.propose_access(AccessChange::Reinstate { id }).await;
             }
             AccessRequest::CheckToken(token) => return self.check_token(&token.0).await,
-            AccessRequest::TokenPrefix => return self.token_prefix(),
+            AccessRequest::TokenPrefixes => return self.token_prefixes(),
             AccessRequest::Revocations => return self.revocations().await,
             AccessRequest::Certificates => {
                 return Ok(Answer::Certificates(Box::new(self.certificate_status()?)));

@@ -157,9 +157,10 @@ pub(super) async fn authenticate(
     let Some((identity, token)) = parse(message) else {
         return Ok(Err(misuse("a message without `auth=Bearer`")));
     };
-    let prefix = broker.access().tokens().map_or("", |tokens| tokens.user_prefix());
-    let is_own =
-        |user: &str| identity.is_empty() || identity == user || format!("{prefix}{identity}") == user;
+    let is_own = |user: &str| {
+        let prefix = broker.access().tokens().map_or("", |tokens| tokens.prefix_of(user));
+        identity.is_empty() || identity == user || format!("{prefix}{identity}") == user
+    };
     match broker.access().log_in_with_token(token).await {
         Ok(login) if is_own(&login.user) => Ok(Ok(login)),
         Ok(_) => Ok(Err(misuse("an authorization id of another user"))),

@@ -102,15 +102,15 @@ impl Configuration {
 
     /// The value of a key as text.
     pub(super) fn text_of(&self, key: &str) -> String {
-        let found = self.settings.texts().into_iter().find(|(name, _)| *name == key);
+        let found = self.settings.all_texts().into_iter().find(|(name, _)| name == key);
         found.map(|(_, text)| text).unwrap_or_default()
     }
 
     /// Fails with a contradiction. `key` is the one to change.
-    pub(super) fn reject(&self, key: &'static str, because: &str, allowed: &str) -> Result<(), ConfigError> {
+    pub(super) fn reject(&self, key: &str, because: &str, allowed: &str) -> Result<(), ConfigError> {
         let (value, origin) = (self.text_of(key), self.origin(key));
         Err(ConfigError::Contradiction {
-            key,
+            key: key.into(),
             value,
             origin,
             because: because.into(),

@@ -45,11 +45,11 @@ pub enum ConfigError {
     #[error("E2203 {} line {line}: not TOML: {reason}", path.display())]
     NotToml { path: PathBuf, line: usize, reason: String },
     #[error("E2204 {origin}: key `{key}` cannot be `{value}`; allowed: {allowed}")]
-    BadValue { key: &'static str, value: String, origin: Origin, allowed: String },
+    BadValue { key: Box<str>, value: String, origin: Origin, allowed: String },
     #[error("E2205 {origin}: key `{key}` cannot be `{value}` here: {because}; allowed: {allowed}")]
     Contradiction {
         /// The key to change.
-        key: &'static str,
+        key: Box<str>,
         value: String,
         origin: Origin,
         /// The other key, and why it conflicts.

@@ -16,11 +16,12 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use super::error::ConfigError;
+use super::oidc::Issuer;
 use super::rules::{
-    ADDRESS, ADDRESS_RANGES, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, ISSUER_URL,
-    JSON_POINTER, Millis, NODE_MAX, Number, ORIGIN_URL, Optional, PRINCIPALS, Peers, PerListener, REACHED,
-    REACHED_ADDRESS, Ratio, Rule, SHELL_COMMAND, STORE_URL, TEXT, TEXTS, USER, USER_PREFIX, YES_NO, ZONE,
-    ZONES,
+    ADDRESS, ADDRESS_RANGES, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, ISSUER,
+    JSON_POINTER, KEYS_URL, Millis, NODE_MAX, Number, ORIGIN_URL, Optional, PRINCIPALS, Peers, PerListener,
+    REACHED, REACHED_ADDRESS, Ratio, Rule, SHELL_COMMAND, STORE_URL, TEXT, TEXTS, USER, USER_PREFIX, YES_NO,
+    ZONE, ZONES,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -82,6 +83,8 @@ macro_rules! settings {
         #[non_exhaustive]
         pub struct Settings {
             $( #[doc = $doc] pub $field: $type, )+
+            /// The tables `[oidc.issuers.NAME]`, by name.
+            pub(crate) oidc_issuers: BTreeMap<String, Issuer>,
         }
 
         /// All keys, in the order of the reference.
@@ -101,10 +104,11 @@ macro_rules! settings {
             pub(super) fn read(text: impl Fn(&str) -> Text) -> Result<Self, ConfigError> {
                 Ok(Self {
                     $( $field: read_one($name, text($name), &$rule)?, )+
+                    oidc_issuers: BTreeMap::new(),
                 })
             }
 
-            /// Returns each key with its value as text.
+            /// Returns each key of [`KEYS`] with its value as text.
             pub(crate) fn texts(&self) -> Vec<(&'static str, String)> {
                 vec![ $( ($name, $rule.show(&self.$field)), )+ ]
             }
@@ -114,7 +118,7 @@ macro_rules! settings {
 
 fn read_one<R: Rule>(key: &'static str, text: Text, rule: &R) -> Result<R::Value, ConfigError> {
     rule.parse(&text.text).ok_or_else(|| ConfigError::BadValue {
-        key,
+        key: key.into(),
         // The message reaches logs and the doctor's bundle, so it omits a key command, and the password of a URL.
         value: match text.text.rsplit_once('@') {
             _ if key == "encryption.key_command" => "…".to_owned(),
@@ -175,8 +179,8 @@ settings! {
     access_admins_when_cut_off: bool = "access.admins_when_cut_off", "true", YES_NO;
     #[doc = "File with the users that a new cluster begins with, and the keys of their passwords. `tidelog cluster init` writes it. It has no effect after the cluster was founded, or with `--bootstrap`."]
     access_first_users: Option<PathBuf> = "access.first_users", "", Optional(FilePath);
-    #[doc = "OpenID Connect provider whose tokens log in Kafka clients and HTTP requests, exactly as in their claim `iss`. Its discovery document names the keys. Use the same `oidc` settings on every node. Empty: no tokens."]
-    oidc_issuer: Option<String> = "oidc.issuer", "", Optional(ISSUER_URL);
+    #[doc = "OpenID Connect provider whose tokens log in Kafka clients and HTTP requests, exactly as in their claim `iss`. Without `oidc.jwks_url` and `oidc.jwks_file`, its discovery document names the keys. Tables `[oidc.issuers.NAME]` add further issuers. Use the same `oidc` settings on every node. Empty: no tokens."]
+    oidc_issuer: Option<String> = "oidc.issuer", "", Optional(ISSUER);
     #[doc = "Value that the claim `aud` of a token must have. `oidc.issuer` needs it."]
     oidc_audience: Option<String> = "oidc.audience", "", Optional(TEXT);
     #[doc = "Claim with the name of the user. Choose one that people cannot change themselves."]
@@ -185,6 +189,10 @@ settings! {
     oidc_user_prefix: Option<String> = "oidc.user_prefix", "sso.", Optional(USER_PREFIX);
     #[doc = "Where a token has its roles. Each value becomes `role:NAME` in rules. Empty: no roles."]
     oidc_roles_claim: Option<String> = "oidc.roles_claim", "/groups", Optional(JSON_POINTER);
+    #[doc = "What comes before each role, so that no other issuer can name it."]
+    oidc_role_prefix: Option<String> = "oidc.role_prefix", "", Optional(USER_PREFIX);
+    #[doc = "Address of the provider's public keys (JWKS). Empty: the discovery document names it."]
+    oidc_jwks_url: Option<String> = "oidc.jwks_url", "", Optional(KEYS_URL);
     #[doc = "File with the provider's public keys (JWKS), for a node that cannot reach it. A change needs no restart. Empty: the node fetches them."]
     oidc_jwks_file: Option<PathBuf> = "oidc.jwks_file", "", Optional(FilePath);
     #[doc = "Certificates of the authorities that the node trusts for the provider (PEM). Empty: those of the operating system."]

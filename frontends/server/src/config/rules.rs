@@ -241,9 +241,16 @@ pub(super) const SHELL_COMMAND: Parsed<String> = Parsed {
 pub(super) const USER: Parsed<String> =
     Parsed { parse: |text| (!text.contains(':')).then(|| text.to_owned()), allowed: "a name without `:`" };
 
-/// The URL of an OIDC provider.
-pub(super) const ISSUER_URL: Parsed<String> = Parsed {
-    parse: private_url,
+/// The claim `iss` of tokens. It has no password, because logs and clients see it.
+pub(super) const ISSUER: Parsed<String> = Parsed {
+    parse: |text| {
+        one_line(text).filter(|text| !text.rsplit_once('@').is_some_and(|(login, _)| login.contains(':')))
+    },
+    allowed: "a URL without a password, or another name",
+};
+/// The address of the keys of an issuer.
+pub(super) const KEYS_URL: Parsed<String> = Parsed {
+    parse: |text| private_url(text.split_once('?').map_or(text, |(path, _)| path)).and(one_line(text)),
     allowed: "a URL that begins with https://, or with http:// for a loopback address",
 };
 /// The address of the console. Its links begin at the root.
@@ -267,7 +274,7 @@ fn one_line(text: &str) -> Option<String> {
     (!text.is_empty() && !text.contains(char::is_control)).then(|| text.to_owned())
 }
 
-fn private_url(text: &str) -> Option<String> {
+pub(super) fn private_url(text: &str) -> Option<String> {
     let is_plain =
         (text.starts_with("https://") || text.starts_with("http://")) && !text.contains(['?', '#']);
     (is_plain && tidelog_oidc::is_private_url(text)).then(|| text.to_owned())

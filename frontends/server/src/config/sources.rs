@@ -11,6 +11,7 @@ use toml::de::{DeInteger, DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
+use super::oidc;
 use tidelog_wire::suggest::nearest;
 
 /// A value as text, and where it comes from.
@@ -21,7 +22,7 @@ pub(super) struct Text {
 }
 
 /// The texts of one source, by key.
-pub(super) type Layer = BTreeMap<&'static str, Text>;
+pub(super) type Layer = BTreeMap<String, Text>;
 
 /// Variables with our prefix that are not keys of the server: those of the command line client and
 /// of tests.
@@ -63,7 +64,7 @@ pub(super) fn environment(
             let suggestion = nearest(&name, KEYS.iter().map(Key::variable));
             return Err(ConfigError::UnknownKey { key: name, origin, suggestion });
         };
-        layer.insert(key.name, Text { text: value.to_string_lossy().into_owned(), origin });
+        layer.insert(key.name.to_owned(), Text { text: value.to_string_lossy().into_owned(), origin });
     }
     Ok((layer, file))
 }
@@ -124,7 +125,7 @@ pub(super) fn flags(matches: &ArgMatches) -> Layer {
     let given = |key: &&Key| matches.get_one::<String>(key.name).cloned();
     KEYS.iter()
         .filter_map(|key| given(&key).map(|text| (key, text)))
-        .map(|(key, text)| (key.name, Text { text, origin: Origin::Flag(key.flag()) }))
+        .map(|(key, text)| (key.name.to_owned(), Text { text, origin: Origin::Flag(key.flag()) }))
         .collect()
 }
 
@@ -151,7 +152,7 @@ struct FileReader<'a> {
 impl FileReader<'_> {
     fn take(&mut self, name: &str, at: usize, value: &Spanned<DeValue<'_>>) -> Result<(), ConfigError> {
         // The names of the keys limit the depth.
-        if KEYS.iter().any(|key| key.name.starts_with(&format!("{name}.")))
+        if (oidc::is_table(name) || KEYS.iter().any(|key| key.name.starts_with(&format!("{name}."))))
             && let Some(table) = value.get_ref().as_table()
         {
             for (inner, value) in table {
@@ -160,21 +161,27 @@ impl FileReader<'_> {
             return Ok(());
         }
         let origin = Origin::File { path: self.path.to_owned(), line: line_of(self.content, at) };
-        let Some(key) = Key::named(name) else {
-            let suggestion = nearest(name, KEYS.iter().map(|key| key.name.to_owned()));
-            return Err(ConfigError::UnknownKey { key: name.to_owned(), origin, suggestion });
-        };
+        let key = declaration(name, &origin)?;
         let Some(mut text) = text_of(value.get_ref()) else {
             let value = self.content.get(value.span()).unwrap_or_default().to_owned();
-            return Err(ConfigError::BadValue { key: key.name, value, origin, allowed: (key.allowed)() });
+            return Err(ConfigError::BadValue { key: name.into(), value, origin, allowed: (key.allowed)() });
         };
         if (key.is_path)() && !text.is_empty() {
             let directory = self.path.parent().unwrap_or(Path::new(""));
             text = directory.join(&text).to_string_lossy().into_owned();
         }
-        self.layer.insert(key.name, Text { text, origin });
+        self.layer.insert(name.to_owned(), Text { text, origin });
         Ok(())
     }
+}
+
+/// The key whose rule holds for `name`. For a key of a further issuer, that is the same key of `[oidc]`.
+pub(super) fn declaration(name: &str, origin: &Origin) -> Result<&'static Key, ConfigError> {
+    Key::named(name).or_else(|| oidc::declaration(name)).ok_or_else(|| {
+        let known = KEYS.iter().map(|key| key.name.to_owned()).chain(oidc::keys_beside(name));
+        let suggestion = nearest(name, known);
+        ConfigError::UnknownKey { key: name.to_owned(), origin: origin.clone(), suggestion }
+    })
 }
 
 /// Converts a value of the file to the text that a flag would have. A list becomes a text with

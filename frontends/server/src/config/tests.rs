@@ -3,6 +3,7 @@ use std::ffi::OsString;
 
 use proptest::prelude::*;
 
+use super::keys::KEYS;
 use super::reference::reference;
 use super::rules::{Bytes, Millis, Number, Peers, Rule};
 use super::*;
@@ -488,4 +489,71 @@ fn a_misspelled_zone_is_rejected_with_the_nearest_declared_one() {
 fn a_node_with_declared_zones_must_be_in_one() {
     let text = message(run(&["--zones", "paris"], &[("TIDELOG_ZONE", "")], ""));
     assert!(text.starts_with("E2205") && text.contains("`zones` declares zones"), "{text}");
+}
+
+const TWO_ISSUERS: &str = r#"
+[oidc]
+issuer = "https://login.example.com"
+audience = "tidelog"
+user_claim = "email"
+
+[oidc.issuers.pods]
+issuer = "kubernetes/serviceaccount"
+audience = "broker"
+jwks_file = "pods.json"
+"#;
+
+#[test]
+fn a_further_issuer_has_its_own_values_and_prefixes_also_when_it_is_printed_or_overridden() {
+    let configuration = run(&[], &[], TWO_ISSUERS).unwrap();
+    let [first, pods] = <[Issuer; 2]>::try_from(configuration.settings.issuers()).unwrap();
+    assert_eq!([first.user_prefix, first.role_prefix, first.user_claim], ["sso.", "", "email"]);
+    assert_eq!([pods.user_prefix, pods.role_prefix, pods.user_claim], ["pods.", "pods.", "sub"]);
+    assert_eq!(pods.jwks_file, Some("conf/pods.json".into()));
+
+    let absolute = run(&["--data-dir", "/d"], &[], &TWO_ISSUERS.replace("pods.json", "/pods.json")).unwrap();
+    assert_eq!(run(&[], &[], &absolute.effective()).unwrap().settings, absolute.settings);
+
+    let keys = [("oidc.issuers.pods.audience".to_owned(), "other".to_owned())];
+    let overridden = Configuration::with_keys(Some(&configuration), &keys).unwrap();
+    let pods = overridden.settings.issuers().pop().unwrap();
+    assert_eq!([pods.iss, pods.audience], ["kubernetes/serviceaccount", "other"]);
+}
+
+#[test]
+fn issuers_that_overlap_or_have_unsafe_keys_are_rejected_with_their_own_key() {
+    let file = "jwks_file = \"pods.json\"";
+    let more = |line: &str| format!("{file}\n{line}");
+    for (old, new, expected) in [
+        ("kubernetes/serviceaccount", "https://login.example.com".to_owned(), "it equals `oidc.issuer`"),
+        ("issuers.pods", "issuers.sso".to_owned(), "key `oidc.issuers.sso.user_prefix` cannot be `sso.`"),
+        (file, more("role_prefix = ''"), "it equals `oidc.role_prefix`"),
+        (file, String::new(), "line 8: key `oidc.issuers.pods.issuer`"),
+        (file, "jwks_url = 'http://keys'".to_owned(), "line 10: key `oidc.issuers.pods.jwks_url`"),
+        (file, more("jwks_url = 'https://keys'"), "only one of the two"),
+        ("audience = \"broker\"", String::new(), "key `oidc.issuers.pods.audience`"),
+        (file, more("audiance = 'a'"), "did you mean `oidc.issuers.pods.audience`?"),
+        (file, more("console.client_id = 'a'"), "unknown key `oidc.issuers.pods.console`"),
+        ("issuers.pods", "issuers.'a/b'".to_owned(), "key `oidc.issuers` cannot be `a/b`"),
+        ("kubernetes/serviceaccount", "https://a:secret@b".to_owned(), "cannot be `…@b`"),
+    ] {
+        let text = message(run(&[], &[], &TWO_ISSUERS.replace(old, &new)));
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+/// Regression: the access tokens of AD FS name an issuer that begins with `http://`. The node refused to start with it, although
+/// it had the keys in a file, and would never have called that address.
+#[test]
+fn an_issuer_is_only_a_name_unless_the_node_calls_it() {
+    let issuer =
+        ["--oidc-issuer", "http://adfs.example.com/adfs/services/trust", "--oidc-audience", "tidelog"];
+    let with = |flags: &[&str]| run(&[issuer.as_slice(), flags].concat(), &[], "");
+    with(&["--oidc-jwks-file", "keys.json"]).unwrap();
+    with(&["--oidc-jwks-url", "https://adfs.example.com/adfs/discovery/keys?appid=1"]).unwrap();
+
+    assert!(message(with(&[])).contains("so the node calls it"));
+    let console =
+        ["--oidc-jwks-file", "k", "--oidc-console-client-id", "c", "--oidc-console-url", "https://b"];
+    assert!(message(with(&console)).contains("the console needs"));
 }

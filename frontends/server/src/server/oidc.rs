@@ -1,13 +1,14 @@
-//! Connects a node to the provider at `oidc.issuer`: HTTP, files and the clock.
+//! Connects a node to the providers of its issuers: HTTP, files and the clock.
 //!
 //! The start only reads files. The refresh begins once the node owns its data directory, because it stores the keys there.
-//! The secret and `oidc.jwks_file` are read for each use, so a change needs no restart.
+//! The secret and each `jwks_file` are read for each use, so a change needs no restart.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use reqwest::Client;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use tidelog_broker::Broker;
@@ -15,93 +16,127 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::replace_file;
 use tidelog_node::runtime::{Clock as _, SystemClock};
 use tidelog_oidc::{
-    ANSWER_BYTES_MAX, Answer, Console, ConsoleSettings, Effect, Environment, Provider, Request,
+    ANSWER_BYTES_MAX, Answer, Console, ConsoleSettings, Effect, Environment, Issuers, Namespace, Provider,
+    Request,
 };
 
 use super::credentials::read_text;
 use super::error::ServerError;
 use super::http;
-use crate::config::Settings;
+use crate::config::{Issuer, Settings};
 use crate::tokens::{NodeTokens, RETURN_PATH};
 
-const STORED_KEYS: &str = "oidc-keys.json";
-
-/// It is empty without `oidc.issuer`.
+/// It is empty without an issuer.
 #[derive(Default)]
 pub(super) struct Oidc {
-    provider: Option<Arc<Provider>>,
+    issuers: Issuers,
     pub(super) console: Option<Arc<Console>>,
 }
 
 /// Lets the broker accept tokens.
 pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<Oidc, ServerError> {
-    let Some((issuer, audience)) = settings.oidc_issuer.clone().zip(settings.oidc_audience.clone()) else {
-        return Ok(Oidc::default());
-    };
-    for path in [&settings.oidc_jwks_file, &settings.oidc_secret_file].into_iter().flatten() {
-        read_text(&OsStorage, path)?;
+    let oidc = Oidc::build(settings)?;
+    if !oidc.issuers.0.is_empty() {
+        broker.access().attach_tokens(Arc::new(NodeTokens(oidc.issuers.clone())));
     }
-    // A hosted provider may need the proxy of `HTTPS_PROXY`. Plain HTTP must stay on this machine.
-    let client = if issuer.starts_with("http:") { Client::builder().no_proxy() } else { Client::builder() };
-    let client = client.user_agent("tidelog");
-    let environment = NodeEnvironment {
-        client: http::client(client, &issuer, settings.oidc_ca.as_deref(), |reason| {
-            ServerError::ProviderTls { reason }
-        })?,
-        jwks_file: settings.oidc_jwks_file.clone(),
-        secret_file: settings.oidc_secret_file.clone(),
-        stored: settings.data_dir.join(STORED_KEYS),
-        clock: SystemClock::default(),
-    };
-    let rules = tidelog_oidc::Settings {
-        issuer,
-        audience,
-        user_claim: settings.oidc_user_claim.clone(),
-        user_prefix: settings.oidc_user_prefix.clone().unwrap_or_default(),
-        roles_claim: settings.oidc_roles_claim.clone(),
-    };
-    let stored = read_text(&OsStorage, &environment.stored).ok();
-    let provider = Arc::new(Provider::new(rules, Box::new(environment), stored.as_deref()));
-    broker.access().attach_tokens(Arc::new(NodeTokens(Arc::clone(&provider))));
-    let key = super::random()?;
-    let console =
-        settings.oidc_client_id.clone().zip(settings.oidc_console_url.as_ref()).map(|(client_id, url)| {
-            let redirect_uri = format!("{}{RETURN_PATH}", url.trim_end_matches('/'));
-            let scopes = settings.oidc_scopes.iter().cloned().collect();
-            Arc::new(Console::new(
-                Arc::clone(&provider),
-                ConsoleSettings { client_id, redirect_uri, scopes },
-                key,
-            ))
-        });
-    Ok(Oidc { provider: Some(provider), console })
+    Ok(oidc)
 }
 
 impl Oidc {
-    /// Refreshes the keys until the node stops.
+    /// Builds the verifier of all issuers, and the login of the console. It only reads files.
+    fn build(settings: &Settings) -> Result<Self, ServerError> {
+        let all = settings.issuers();
+        let mut oidc = Self::default();
+        for issuer in &all {
+            let environment = NodeEnvironment::new(issuer, settings)?;
+            let stored = read_text(&OsStorage, &environment.stored).ok();
+            let provider =
+                Arc::new(Provider::new(rules(issuer, &all), Box::new(environment), stored.as_deref()));
+            if let Some(client) = console_client(settings).filter(|_| issuer.has_console) {
+                oidc.console = Some(Arc::new(Console::new(Arc::clone(&provider), client, super::random()?)));
+            }
+            oidc.issuers.0.push(provider);
+        }
+        Ok(oidc)
+    }
+
+    /// Refreshes the keys until the node stops. No issuer waits for another one.
     pub(super) fn keep_keys(self, broker: Arc<Broker>) {
-        let Some(provider) = self.provider else { return };
+        if self.issuers.0.is_empty() {
+            return;
+        }
         let refreshing = async move {
             let count = |has_succeeded: bool| {
                 broker.counts().oidc_refreshes.inc();
                 broker.counts().oidc_refresh_failures.inc_by(u64::from(!has_succeeded));
             };
+            let each: Vec<_> = self.issuers.0.iter().map(|provider| provider.keep_keys(count)).collect();
             tokio::select! {
                 () = broker.stopped() => {}
-                () = provider.keep_keys(count) => {}
+                _ = join_all(each) => {}
             }
         };
         tokio::spawn(refreshing.boxed());
     }
 }
 
+/// The rules for the tokens of `issuer`, which is one of `all`.
+fn rules(issuer: &Issuer, all: &[Issuer]) -> tidelog_oidc::Settings {
+    tidelog_oidc::Settings {
+        issuer: issuer.iss.clone(),
+        jwks_url: issuer.jwks_url.clone(),
+        audience: issuer.audience.clone(),
+        user_claim: issuer.user_claim.clone(),
+        users: Namespace::among(&issuer.user_prefix, all.iter().map(|one| one.user_prefix.as_str())),
+        roles_claim: issuer.roles_claim.clone(),
+        roles: Namespace::among(&issuer.role_prefix, all.iter().map(|one| one.role_prefix.as_str())),
+    }
+}
+
+fn console_client(settings: &Settings) -> Option<ConsoleSettings> {
+    Some(ConsoleSettings {
+        client_id: settings.oidc_client_id.clone()?,
+        redirect_uri: format!("{}{RETURN_PATH}", settings.oidc_console_url.as_ref()?.trim_end_matches('/')),
+        scopes: settings.oidc_scopes.iter().cloned().collect(),
+    })
+}
+
+fn http_client(address: &str, issuer: &Issuer) -> Result<Client, ServerError> {
+    // A hosted provider may need the proxy of `HTTPS_PROXY`. Plain HTTP must stay on this machine.
+    let client = if address.starts_with("http:") { Client::builder().no_proxy() } else { Client::builder() };
+    http::client(client.user_agent("tidelog"), address, issuer.ca.as_deref(), |reason| {
+        ServerError::ProviderTls { reason }
+    })
+}
+
 #[derive(Debug)]
 struct NodeEnvironment {
-    client: Client,
+    /// `None` if the node never calls the provider.
+    client: Option<Client>,
     jwks_file: Option<PathBuf>,
+    /// The full name of the key `jwks_file`.
+    jwks_key: String,
     secret_file: Option<PathBuf>,
     stored: PathBuf,
     clock: SystemClock,
+}
+
+impl NodeEnvironment {
+    fn new(issuer: &Issuer, settings: &Settings) -> Result<Self, ServerError> {
+        let secret_file = settings.oidc_secret_file.clone().filter(|_| issuer.has_console);
+        for path in [&issuer.jwks_file, &secret_file].into_iter().flatten() {
+            read_text(&OsStorage, path)?;
+        }
+        let name = issuer.name.as_ref().map(|name| format!(".{name}")).unwrap_or_default();
+        Ok(Self {
+            client: issuer.address().map(|address| http_client(address, issuer)).transpose()?,
+            jwks_file: issuer.jwks_file.clone(),
+            jwks_key: issuer.key("jwks_file"),
+            secret_file,
+            stored: settings.data_dir.join(format!("oidc-keys{name}.json")),
+            clock: SystemClock::default(),
+        })
+    }
 }
 
 impl Environment for NodeEnvironment {
@@ -110,11 +145,14 @@ impl Environment for NodeEnvironment {
     }
 
     fn send(&self, Request { url, authorization, form }: Request) -> Effect<'_, Answer> {
+        let Some(client) = &self.client else {
+            return Box::pin(async { Err("the node has no address of this provider".to_owned()) });
+        };
         let mut request = match form {
             Some(form) => {
-                self.client.post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
+                client.post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
             }
-            None => self.client.get(url),
+            None => client.get(url),
         };
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
@@ -126,7 +164,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn configured_keys(&self) -> Effect<'_, Option<String>> {
-        Box::pin(read("oidc.jwks_file", self.jwks_file.clone()))
+        Box::pin(read(&self.jwks_key, self.jwks_file.clone()))
     }
 
     fn client_secret(&self) -> Effect<'_, Option<String>> {
@@ -146,7 +184,7 @@ impl Environment for NodeEnvironment {
 }
 
 /// Clients see the error, so it names only the key.
-async fn read(key: &'static str, path: Option<PathBuf>) -> Result<Option<String>, String> {
+async fn read(key: &str, path: Option<PathBuf>) -> Result<Option<String>, String> {
     let Some(path) = path else { return Ok(None) };
     let text = tokio::task::spawn_blocking(move || read_text(&OsStorage, &path).ok()).await.ok().flatten();
     text.map(Some).ok_or_else(|| format!("the node cannot read `{key}`"))

@@ -74,7 +74,7 @@ enum_table! {
         /// Checks a token as a login on the answering node does.
         CheckToken(Token) => "CheckToken",
         /// Asks how the names of users with tokens begin on the answering node.
-        TokenPrefix => "TokenPrefix",
+        TokenPrefixes => "TokenPrefixes",
     }
 
     /// Name of the request in errors and logs.
@@ -92,7 +92,7 @@ impl AccessRequest {
             | Self::Revocations
             | Self::Certificates
             | Self::CheckToken(_)
-            | Self::TokenPrefix
+            | Self::TokenPrefixes
             | Self::Quotas => false,
             Self::ChangeQuota { dry_run, .. } => !*dry_run,
             Self::SetUser { .. }

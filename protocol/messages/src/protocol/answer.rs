@@ -143,8 +143,8 @@ pub enum Answer {
     Mirror(Box<MirrorAnswer>),
     /// To `AccessRequest::CheckToken`.
     Token(Result<TokenLogin, TokenError>),
-    /// To `AccessRequest::TokenPrefix`. `None` if the node accepts no tokens.
-    TokenPrefix(Option<String>),
+    /// To `AccessRequest::TokenPrefixes`: one for each issuer. Empty if the node accepts no tokens.
+    TokenPrefixes(Vec<String>),
     /// To `Keys`.
     Keys(KeyAnswer),
     /// To `CopyKeysRequest::MasterKeys`. `None` if the cluster does not encrypt.

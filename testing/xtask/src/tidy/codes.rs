@@ -27,7 +27,7 @@ const RANGES: [(&str, &[&str]); 16] = [
     ("protocol/messages/", &["E15", "E3118"]),
     ("engine/archive/", &["E16"]),
     ("broker/schemas/", &["E17"]),
-    ("broker/oidc/", &["E27"]),
+    ("broker/oidc/", &["E27", "E283"]),
     // The command line had E3402 first.
     ("broker/core/", &["E21", "E22", "E24", "E25", "E26", "E27", "E3402"]),
     ("broker/mirror/", &["E25"]),

@@ -7,7 +7,7 @@ use crate::protocol::{AccessRequest, Answer, ErrorReply, Request, Token, TokenEr
 
 pub(super) fn requests() -> Vec<Request> {
     let check = AccessRequest::CheckToken(Token("a.b.c".to_owned()));
-    [check, AccessRequest::TokenPrefix].map(Request::Access).into()
+    [check, AccessRequest::TokenPrefixes].map(Request::Access).into()
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
@@ -16,7 +16,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         Ok(Answer::Token(Ok(login))),
         Ok(Answer::Token(Err(TokenError::Refused(ErrorText::plain("no"))))),
         Ok(Answer::Token(Err(TokenError::Undecided(ErrorText::plain("later"))))),
-        Ok(Answer::TokenPrefix(Some("sso.".to_owned()))),
+        Ok(Answer::TokenPrefixes(vec!["sso.".to_owned()])),
     ]
 }
 

@@ -48,9 +48,9 @@ pub fn check_token(token: &str) -> TypedRequest<Result<TokenLogin, TokenError>> 
 }
 
 /// The prefix of the users of tokens. `None` if the node accepts no tokens.
-pub fn token_prefix() -> TypedRequest<Option<String>> {
-    let request = Request::Access(AccessRequest::TokenPrefix);
-    TypedRequest::new(request, content!(Answer::TokenPrefix(prefix) => prefix))
+pub fn token_prefixes() -> TypedRequest<Vec<String>> {
+    let request = Request::Access(AccessRequest::TokenPrefixes);
+    TypedRequest::new(request, content!(Answer::TokenPrefixes(all) => all))
 }
 
 /// Adds what the cluster lacks of `item`. The answer is `false` if somebody has removed all or a part of it since the

@@ -25,7 +25,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     } else {
         (
             Level::Degraded,
-            "This loses no record. A node without a key accepts no token. Passwords and certificates work.",
+            "This loses no record. A node without a key of an issuer accepts none of its tokens. Passwords and certificates work.",
         )
     };
     let summary = format!("{} cannot refresh the keys of the OIDC provider", named("node", &nodes));
