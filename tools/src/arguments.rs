@@ -27,6 +27,7 @@ use crate::commands::produce::Produce;
 use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
 use crate::commands::transaction::Transaction;
+use crate::confirm::Consent;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
 use crate::values::{
@@ -396,6 +397,9 @@ pub(crate) enum Channel {
     },
     /// Changes the settings of a channel or its number of replicas, or adds partitions. The channel
     /// continues to take records.
+    ///
+    /// The command first says what stricter retention, compaction or more partitions will destroy. On a terminal it
+    /// then asks. Otherwise it warns, and goes on.
     Configure {
         /// Name of the channel. `logs.*` sets the defaults of all channels whose names begin with
         /// `logs.`, and `*` those of all channels.
@@ -423,6 +427,11 @@ pub(crate) enum Channel {
         /// the loss of one disk loses records.
         #[arg(long, value_name = "R", value_parser = replica_count)]
         replicas: Option<u32>,
+        /// Only prints what the settings and partitions would destroy. Exits with 1 if a partition does not answer.
+        #[arg(long, conflicts_with = "replicas")]
+        dry_run: bool,
+        #[command(flatten)]
+        consent: Consent,
         #[command(flatten)]
         waiting: Waiting,
     },

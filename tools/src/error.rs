@@ -464,6 +464,11 @@ error_table! {
         )]
         PurgeHeld { channel: String, kept: u64 } => Unknown,
         #[error(
+            "E3540 the preview lacks {partitions} partitions, whose leaders have not answered; nothing was changed: see \
+             `tidelog health`, and repeat the command"
+        )]
+        PreviewIncomplete { partitions: u64 } => NotCommitted,
+        #[error(
             "E3501 the plan forbids mirror `{name}`; nothing was changed: remove each blocker, and repeat the command"
         )]
         MirrorBlocked { name: String } => NotCommitted,

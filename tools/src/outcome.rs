@@ -26,6 +26,7 @@ impl Command {
             Self::Mirror(mirror) => mirror.has_side_effects(),
             Self::Keys(keys) => !matches!(keys, Keys::Generate { .. } | Keys::Status),
             Self::Backup(backup) => backup.has_side_effects(),
+            Self::Channel(Channel::Configure { dry_run, .. }) => !dry_run,
             Self::Channel(channel) => {
                 !matches!(channel, Channel::List | Channel::Describe { .. } | Channel::Readers { .. })
             }
@@ -103,6 +104,7 @@ mod tests {
         let reading = [
             "consume a",
             "channel list",
+            "channel configure a --partitions 2 --dry-run",
             "health",
             "group delete --empty",
             "group dead-letters a",

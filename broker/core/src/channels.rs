@@ -6,6 +6,7 @@
 
 mod budget;
 pub(crate) mod lookup;
+pub(crate) mod preview;
 mod replicas;
 pub(crate) mod settings;
 

@@ -190,6 +190,7 @@ impl Features {
         let monitoring = Arc::new(monitoring::Shared {
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),
+            channels: Arc::clone(&channels),
             transactions: Arc::clone(&transactions),
             records: Arc::clone(&records),
             groups: Arc::clone(&groups),

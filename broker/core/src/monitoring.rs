@@ -15,6 +15,7 @@ mod usage;
 use std::sync::Arc;
 
 use crate::access::{self, Access};
+use crate::channels::{self, Channels};
 use crate::cluster::ClusterAdmin;
 use crate::context::Context;
 use crate::forwarding::{self, Forwarder};
@@ -37,6 +38,7 @@ pub struct Monitoring<'a> {
 pub(crate) struct Shared {
     pub(crate) forwarding: Arc<forwarding::Shared>,
     pub(crate) access: Arc<access::Shared>,
+    pub(crate) channels: Arc<channels::Shared>,
     pub(crate) transactions: Arc<transactions::Shared>,
     pub(crate) records: Arc<records::Shared>,
     pub(crate) groups: Arc<groups::Shared>,
@@ -65,6 +67,10 @@ impl<'a> Monitoring<'a> {
 
     fn access(self) -> Access<'a> {
         self.shared.access.serve(self.context)
+    }
+
+    fn channels(self) -> Channels<'a> {
+        self.shared.channels.serve(self.context)
     }
 
     fn transactions(self) -> Transactions<'a> {

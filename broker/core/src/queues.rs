@@ -23,6 +23,7 @@
 //! | `groups`, `members`, `settings` | share groups: what operators change; Kafka's heartbeats; their settings |
 //! | `subscriptions` | how queues are opened, and how a coordinator reaches their leaders |
 //! | `states` | what operators see of a queue |
+//! | `losses` | the jobs and delayed records that stricter limits would remove |
 //! | `leader`, `jobs`, `table` | the task of one queue; what it gets; the tasks of a node |
 //! | `leader::skipped` | which of the records that a filter has skipped `retention.finished` may remove |
 //! | `pending_state`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
@@ -41,6 +42,7 @@ mod jobs;
 mod keys;
 mod leader;
 mod letters;
+mod losses;
 pub(crate) mod members;
 mod packing;
 mod pages;
@@ -68,6 +70,7 @@ use crate::error::BrokerError;
 use crate::groups::ConsumerGroups;
 use crate::records::{self, Records};
 pub use gateway::{LockedJob, QueueGateway};
+pub(crate) use losses::Cut;
 use members::Members;
 pub use packing::AcquiredRecords;
 pub use requests::PendingAcknowledgements;

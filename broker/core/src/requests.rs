@@ -19,12 +19,13 @@ use tidelog_messages::protocol::{
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 
+use crate::channels::preview::setting_changes;
 use crate::error::invalid_request;
 use crate::forwarding::{ANSWER_BYTES_MAX, Local, carries_records};
 use crate::transactions::peers;
 use crate::{
     AppendedRecords, Broker, BrokerError, ChannelAppend, Context, DescribedSetting, Features, Later,
-    NewSettings, SettingChange, SettingSource,
+    NewSettings, SettingSource,
 };
 
 /// Longest wait for a quota.
@@ -305,9 +306,7 @@ async fn configure(
     set: Vec<(String, String)>,
     reset: Vec<String>,
 ) -> Result<(), BrokerError> {
-    let reset = reset.into_iter().map(|name| (name, SettingChange::Reset));
-    let changes = reset.chain(set.into_iter().map(|(name, value)| (name, SettingChange::Set(value))));
-    broker.channels().configure_channel(channel, None, partitions, &changes.collect()).await
+    broker.channels().configure_channel(channel, None, partitions, &setting_changes(&set, &reset)).await
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //! | `scrubbing` | all nodes | verifies all data once per interval |
 //!
 //! Each task that removes records asks [`NodeHandle::holds`] first. `starts` shows the answers to operators.
-//! `removals` reports the removed records.
+//! `removals` reports the removed records, and `stricter` shows what new limits would remove.
 //!
 //! One `scheduler` runs the tasks, each as a task of its own. So a slow store or a long compaction delays no other
 //! kind of work.
@@ -32,6 +32,7 @@ mod scheduler;
 mod scrubbing;
 mod segment_sizes;
 mod starts;
+pub(crate) mod stricter;
 #[cfg(test)]
 mod test_catalogue;
 #[cfg(test)]

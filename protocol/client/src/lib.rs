@@ -89,6 +89,7 @@ pub use tidelog_messages::protocol::{
 pub use tidelog_messages::protocol::{
     BalancePlan, BalanceRequest, BalanceSettings, BalanceState, NodeLoad, PlannedMove, ReplicaProgress,
 };
+pub use tidelog_messages::protocol::{ChangePreview, ChannelPreview, Losses, ProposedChange};
 pub use tidelog_messages::protocol::{
     ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList, Reader, ReaderKind,
 };

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::protocol::{
-    Answer, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, EventPage, EventsRequest,
-    GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry, typed,
+    Answer, ChangePreview, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, EventPage,
+    EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, ProposedChange, QueueUsage,
+    Request, Retry, typed,
 };
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tokio::task::JoinSet;
@@ -131,6 +132,14 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, ClientError> {
         self.ask(Target::Any, typed::log_starts(channel)).await
+    }
+
+    /// Returns what [`Client::configure_channel`] would destroy. It needs the same permissions, and changes nothing.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also if the node would refuse the change; [`ClientError::Timeout`].
+    pub async fn preview_change(&self, change: ProposedChange) -> Result<ChangePreview, ClientError> {
+        self.ask(Target::Any, typed::preview(change)).await
     }
 
     /// Returns the lag of all consumer groups that the client may see.

@@ -40,6 +40,7 @@ mod mirror_jobs;
 mod mirror_plans;
 mod mirrors;
 mod outcome;
+mod preview;
 mod queues;
 mod request;
 mod search;
@@ -104,6 +105,7 @@ pub use mirrors::{
     PromotionKind, RestoredCopy, SyncInfo, TailInfo, matches_pattern,
 };
 pub use outcome::Outcome;
+pub use preview::{ChangePreview, ChannelPreview, Losses, ProposedChange};
 pub use queues::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Acquired, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,

@@ -1,5 +1,6 @@
 //! `tidelog channel`: makes, changes, lists, describes, deletes, purges and trims channels.
 
+mod preview;
 pub(crate) mod removal;
 
 use std::collections::BTreeMap;
@@ -8,8 +9,9 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidelog_client::{
-    BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
-    NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
+    BalanceRequest, ChangePreview, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client,
+    ClientError, LogStarts, NewChannel, Outcome, ProposedChange, ReplicaProgress, SettingInfo,
+    channel_portions,
 };
 use tidelog_state::channels::settings::{Setting, with_unit};
 use tidelog_wire::codes::ErrorText;
@@ -20,6 +22,7 @@ use crate::arguments::Channel;
 use crate::commands::cluster::settle::{self, Look};
 use crate::commands::status::view::partition_table;
 use crate::commands::{status, transaction};
+use crate::confirm::Consent;
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, json_name, or_unknown, row, table, with};
 use crate::progress;
@@ -88,22 +91,28 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             writable,
             partitions,
             replicas,
+            dry_run,
+            consent,
             waiting,
         } => {
             set.extend(read_only.then(|| (Setting::ReadOnly.name().to_owned(), true.to_string())));
             reset.extend(writable.then(|| Setting::ReadOnly.name().to_owned()));
             let change = Change { partitions, set: retention.with(set), reset };
+            if dry_run {
+                return Box::pin(preview::dry_run(client, change.proposed(&name), output)).await;
+            }
+            let preview = Box::pin(change.announce(client, &name, replicas, consent)).await?;
             match replicas {
                 Some(count) => {
                     Box::pin(set_replicas(client, &name, count, change, waiting.change_seconds)).await?;
                 }
                 None => change.apply(client, &name).await?,
             }
-            describe(client, &name, output).await?;
+            describe(client, &name, preview, output).await?;
         }
         Channel::List => list(client, output).await?,
         Channel::Readers { name } => super::clients::readers(&name, client, output).await?,
-        Channel::Describe { name } => describe(client, &name, output).await?,
+        Channel::Describe { name } => describe(client, &name, None, output).await?,
         Channel::Delete(target) => Box::pin(removal::delete(client, &target, output)).await?,
         Channel::Purge(target) => Box::pin(removal::purge(client, &target, output)).await?,
         Channel::Trim { partition, to, target } => {
@@ -123,6 +132,34 @@ struct Change {
 impl Change {
     const fn is_empty(&self) -> bool {
         self.partitions.is_none() && self.set.is_empty() && self.reset.is_empty()
+    }
+
+    fn proposed(&self, name: &str) -> ProposedChange {
+        let Self { partitions, set, reset } = self;
+        ProposedChange {
+            channel: name.to_owned(),
+            partitions: *partitions,
+            set: set.clone(),
+            reset: reset.clone(),
+        }
+    }
+
+    /// Asks or warns if the change destroys something. `replicas` is the number that the channel gets first.
+    async fn announce(
+        &self,
+        client: &Client,
+        name: &str,
+        replicas: Option<u32>,
+        consent: Consent,
+    ) -> Result<Option<ChangePreview>> {
+        let mut proposed = self.proposed(name);
+        if let Some(count) = replicas.filter(|_| !self.is_empty()) {
+            let channel = client.channel(name).await?;
+            self.check(&channel, count)?;
+            // A node would compare it with the old number of replicas.
+            proposed.set.retain(|(name, _)| name != Setting::MinInsyncReplicas.name());
+        }
+        preview::announce(client, proposed, consent).await
     }
 
     async fn apply(self, client: &Client, name: &str) -> Result<()> {
@@ -258,8 +295,13 @@ impl Unwritable {
     }
 }
 
-/// Shows a channel, or the default settings of all channels with a prefix.
-async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
+/// Shows a channel, or the default settings of all channels with a prefix. JSON also gets the `preview` of a change.
+async fn describe(
+    client: &Client,
+    name: &str,
+    preview: Option<ChangePreview>,
+    output: &Output,
+) -> Result<()> {
     let (partitions, json, warning) = if name.ends_with('*') {
         (String::new(), json!({ "name": name }), None)
     } else {
@@ -288,7 +330,7 @@ async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
     };
     let settings = client.settings(name).await?;
     let text = settings_table(settings.iter());
-    let json = with(json, "settings", json!(settings));
+    let json = with(with(json, "settings", json!(settings)), "preview", json!(preview));
     output.show_with_warning(&format!("{text}{partitions}"), json, warning.as_deref());
     Ok(())
 }

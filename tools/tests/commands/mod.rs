@@ -7,6 +7,7 @@ mod examples;
 mod groups;
 mod health;
 mod init;
+mod previews;
 mod produce;
 mod queues;
 mod search;

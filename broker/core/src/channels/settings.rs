@@ -22,7 +22,7 @@ use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
 /// At the end of a name: all channels with the rest as their prefix.
-const ANY: char = '*';
+pub(super) const ANY: char = '*';
 
 /// Checked settings of a new channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -315,7 +315,7 @@ pub(crate) fn existing<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a C
 }
 
 /// The values to set and the settings to reset. A change of a list begins with its `current` value.
-fn resolved(
+pub(super) fn resolved(
     changes: &BTreeMap<String, SettingChange>,
     current: &Settings,
 ) -> Result<(Settings, Vec<Setting>), BrokerError> {

@@ -14,6 +14,7 @@
 //! | `lag` | the lag of consumer groups, and its trend |
 //! | `queues` | the sums of work queues, and which of them are stuck |
 //! | `starts` | what holds the start of each log |
+//! | `preview` | what a change of channels would destroy |
 //! | `connections`, `readers` | who is connected, and who reads a channel |
 //! | `history` | the last hour |
 //! | `cache` | shares results, and limits their cost |
@@ -25,6 +26,7 @@ mod channels;
 mod connections;
 mod history;
 pub(crate) mod lag;
+mod preview;
 pub(crate) mod queues;
 mod readers;
 mod starts;
@@ -96,6 +98,10 @@ impl Monitoring<'_> {
                 UsageAnswer::Starts(Box::pin(self.log_starts(&channel)).await?)
             }
             UsageRequest::NodeStarts(generation) => UsageAnswer::Starts(handle.log_starts(generation).await),
+            UsageRequest::Preview(change) => UsageAnswer::Preview(Box::pin(self.preview(*change)).await?),
+            UsageRequest::NodePreview(change) => {
+                UsageAnswer::NodePreview(Box::pin(own.losses_here(handle, &change)).await?)
+            }
             UsageRequest::Readers { channel } => {
                 UsageAnswer::Readers(Box::new(Box::pin(self.readers(&channel)).await?))
             }
@@ -159,7 +165,10 @@ impl Monitoring<'_> {
             UsageRequest::Starts { channel } | UsageRequest::Readers { channel } => {
                 self.context.check(Operation::Describe, ResourceKind::Channel, channel)
             }
+            // `preview` makes the checks of the change itself.
+            UsageRequest::Preview(_) => Ok(()),
             UsageRequest::History
+            | UsageRequest::NodePreview(_)
             | UsageRequest::NodeStarts(_)
             | UsageRequest::NodeReaders(_)
             | UsageRequest::Connections(_)

@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod filters;
+mod previews;
 mod resets;
 mod tenants;
 

@@ -60,6 +60,14 @@ impl Catalogue {
         self.defaults.iter().map(|(prefix, settings)| (prefix.as_str(), settings))
     }
 
+    /// A copy in which `prefix` has these `defaults`, to see what a change would do.
+    #[must_use]
+    pub fn with_defaults(&self, prefix: &str, defaults: Settings) -> Self {
+        let mut copy = self.clone();
+        Arc::make_mut(&mut copy.defaults).insert(prefix.to_owned(), defaults);
+        copy
+    }
+
     pub(crate) fn change_defaults(
         &mut self,
         prefix: String,

@@ -10,6 +10,7 @@ mod copy_keys;
 mod keys;
 mod mirrors;
 mod monitoring;
+mod preview;
 mod queues;
 mod quotas;
 mod removal;
@@ -61,6 +62,7 @@ fn requests() -> Vec<Request> {
         balance::requests(),
         barrier::requests(),
         monitoring::requests(),
+        preview::requests(),
         queues::requests(),
         quotas::requests(),
         removal::requests(),
@@ -84,6 +86,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         balance::answers(),
         barrier::answers(),
         monitoring::answers(),
+        preview::answers(),
         queues::answers(),
         quotas::answers(),
         removal::answers(),

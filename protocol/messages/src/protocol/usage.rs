@@ -13,6 +13,7 @@ use serde::Serialize;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
 use super::clients::{ChannelReaders, ConnectionFilter, ConnectionList, NodeReaders};
+use super::preview::{ChangePreview, Losses, ProposedChange};
 use crate::enum_table::enum_table;
 
 /// Seconds between two [samples](Sample) of the last hour.
@@ -60,6 +61,10 @@ pub enum UsageRequest {
     NodeConnections(ConnectionFilter),
     /// The channels that take no records of clients.
     Unwritable,
+    /// What a change would destroy. It needs the permissions of the change, and is refused as the change would be.
+    Preview(Box<ProposedChange>),
+    /// The same for the logs that the node leads.
+    NodePreview(Box<ProposedChange>),
 }
 
 /// Where a log starts, and why the cluster removes no more of it.
@@ -163,6 +168,10 @@ pub enum UsageAnswer {
     Connections(ConnectionList),
     /// To `Unwritable`: each channel, with its mirror if it has one.
     Unwritable(Vec<(String, Option<String>)>),
+    /// The whole cluster.
+    Preview(ChangePreview),
+    /// Each log that the change affects, also if it loses nothing. A log that the node cannot examine is missing.
+    NodePreview(Vec<(LogId, Losses)>),
 }
 
 /// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.

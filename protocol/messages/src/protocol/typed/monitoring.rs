@@ -2,14 +2,14 @@
 //!
 //! A request whose name begins with `node_` returns only the part of the node that answers.
 
-use tidelog_wire::ids::{Generation, NodeId, QueueId, TimestampMs};
+use tidelog_wire::ids::{Generation, LogId, NodeId, QueueId, TimestampMs};
 
 use super::TypedRequest;
 use crate::protocol::{
-    Answer, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, CoordinatedGroups, EventPage,
-    EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, NodeReaders, NodeReport,
-    QueueTotals, QueueUsage, ReadPosition, ReplicaSize, Request, Sample, Traffic, Unread, UsageAnswer,
-    UsageRequest,
+    Answer, ChangePreview, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, CoordinatedGroups,
+    EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, Losses,
+    NodeReaders, NodeReport, ProposedChange, QueueTotals, QueueUsage, ReadPosition, ReplicaSize, Request,
+    Sample, Traffic, Unread, UsageAnswer, UsageRequest,
 };
 
 /// The verdict for the cluster.
@@ -112,6 +112,18 @@ pub fn log_starts(channel: &str) -> TypedRequest<Vec<LogStarts>> {
 pub fn node_starts(generation: Generation) -> TypedRequest<Vec<LogStarts>> {
     let request = Request::Usage(UsageRequest::NodeStarts(generation));
     TypedRequest::new(request, content!(Answer::Usage(UsageAnswer::Starts(starts)) => starts))
+}
+
+/// What a change of channels would destroy.
+pub fn preview(change: ProposedChange) -> TypedRequest<ChangePreview> {
+    let request = Request::Usage(UsageRequest::Preview(Box::new(change)));
+    TypedRequest::new(request, content!(Answer::Usage(UsageAnswer::Preview(preview)) => preview))
+}
+
+/// The node's part of [`preview`].
+pub fn node_preview(change: ProposedChange) -> TypedRequest<Vec<(LogId, Losses)>> {
+    let request = Request::Usage(UsageRequest::NodePreview(Box::new(change)));
+    TypedRequest::new(request, content!(Answer::Usage(UsageAnswer::NodePreview(logs)) => logs))
 }
 
 /// The readers of a channel.

@@ -1,0 +1,111 @@
+//! Finds the channels in which a change could destroy something. It changes nothing.
+//!
+//! It compares the effective settings before and after the change. So a default counts only for the channels that inherit it,
+//! and a reset counts if it uncovers a stricter default.
+//!
+//! Not here: counting the records (`crate::monitoring`).
+
+use std::collections::BTreeMap;
+
+use tidelog_messages::access::Operation;
+use tidelog_messages::protocol::{ChannelPreview, ProposedChange};
+use tidelog_node::StricterLimits;
+use tidelog_state::channels::settings::{Setting, Settings};
+use tidelog_state::channels::{Channel, ChannelChange, PARTITIONS_PER_CHANNEL_MAX};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Refusal;
+
+use super::Channels;
+use super::settings::{ANY, SettingChange, existing, resolved};
+use crate::error::BrokerError;
+
+/// A channel whose records a change may affect.
+#[derive(Debug)]
+pub(crate) struct Affected<'a> {
+    pub(crate) channel: &'a Channel,
+    pub(crate) limits: StricterLimits,
+    /// Still without its losses.
+    pub(crate) preview: ChannelPreview,
+}
+
+impl Channels<'_> {
+    /// Fails if the client may not make this change, or if its values are refused.
+    pub(crate) async fn check_change(self, change: &ProposedChange) -> Result<(), BrokerError> {
+        let name = &change.channel;
+        let changes = setting_changes(&change.set, &change.reset);
+        if change.partitions.is_some() {
+            self.context.check_channel(Operation::Alter, name)?;
+        }
+        if change.partitions.is_none() || !changes.is_empty() {
+            self.change_settings(name, &changes, true).await?;
+        } else {
+            self.context.catch_up_catalogue().await;
+        }
+        let Some(asked) = change.partitions else { return Ok(()) };
+        let catalogue = self.context.open()?.catalogue();
+        let channel = existing(&catalogue, name)?;
+        if asked < channel.partitions() {
+            return Err((&Refusal::FewerPartitions { asked, present: channel.partitions() }).into());
+        }
+        if asked > PARTITIONS_PER_CHANNEL_MAX {
+            return Err((&Refusal::PartitionsOutOfRange { asked, max: PARTITIONS_PER_CHANNEL_MAX }).into());
+        }
+        Ok(catalogue.check_client_change(channel.generation, &ChannelChange::Partitions { count: asked })?)
+    }
+}
+
+/// The settings of a request of the native protocol. A new value wins over a reset.
+pub(crate) fn setting_changes(set: &[(String, String)], reset: &[String]) -> BTreeMap<String, SettingChange> {
+    let reset = reset.iter().map(|name| (name.clone(), SettingChange::Reset));
+    reset.chain(set.iter().map(|(name, value)| (name.clone(), SettingChange::Set(value.clone())))).collect()
+}
+
+/// The channels that get stricter limits, compaction or more partitions.
+pub(crate) fn affected<'a>(
+    catalogue: &'a Catalogue,
+    change: &ProposedChange,
+) -> Result<Vec<Affected<'a>>, BrokerError> {
+    let (set, reset) = resolved(&setting_changes(&change.set, &change.reset), &Settings::new())?;
+    let Some(prefix) = change.channel.strip_suffix(ANY) else {
+        let channel = existing(catalogue, &change.channel)?;
+        let mut changed = channel.clone();
+        changed.settings.change(set, &reset);
+        return Ok(compare((catalogue, channel), (catalogue, &changed), change.partitions)
+            .into_iter()
+            .collect());
+    };
+    let mut defaults = catalogue.defaults_of(prefix).cloned().unwrap_or_default();
+    defaults.change(set, &reset);
+    let changed = catalogue.with_defaults(prefix, defaults);
+    let matching =
+        catalogue.channels().filter(|channel| channel.is_live() && channel.name.starts_with(prefix));
+    Ok(matching.filter_map(|channel| compare((catalogue, channel), (&changed, channel), None)).collect())
+}
+
+fn compare<'a>(
+    before: (&Catalogue, &'a Channel),
+    after: (&Catalogue, &Channel),
+    partitions: Option<u32>,
+) -> Option<Affected<'a>> {
+    let channel = before.1;
+    let old = before.0.settings(channel);
+    let new = after.0.settings(after.1);
+    let is_shorter = |ms: &u64| old.limit(Setting::DeleteUnusedMs).is_none_or(|old| *ms < old);
+    let is_mirrored = before.0.mirrored_by(channel.generation).is_some();
+    let preview = ChannelPreview {
+        name: channel.name.clone(),
+        generation: channel.generation,
+        partitions: channel.partitions(),
+        more_partitions: partitions.filter(|count| *count > channel.partitions()),
+        was_compacted: old.compacts(),
+        is_compacted: new.compacts(),
+        unused_ms: new.limit(Setting::DeleteUnusedMs).filter(|ms| is_shorter(ms) && !is_mirrored),
+        ..ChannelPreview::default()
+    };
+    let limits = StricterLimits::between(before, after);
+    let is_affected = limits != StricterLimits::default()
+        || preview.more_partitions.is_some()
+        || preview.unused_ms.is_some()
+        || preview.is_compacted && !preview.was_compacted;
+    is_affected.then_some(Affected { channel, limits, preview })
+}

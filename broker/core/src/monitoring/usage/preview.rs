@@ -1,0 +1,114 @@
+//! What a change of channels would destroy. Only the leader of a log knows its records and its queues.
+//!
+//! 1. The node that a client asks checks the change as if it made it, and sends it to all nodes.
+//! 2. Each node finds the first offset that the new limits keep in each log that it leads, and counts the jobs below it.
+//! 3. The first node adds up the logs of each channel. A log without an answer is unknown, and its channel is listed.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidelog_messages::access::{Operation, ResourceKind};
+use tidelog_messages::protocol::{ChangePreview, ChannelPreview, Losses, ProposedChange, typed};
+use tidelog_node::StricterLimits;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::lengths::wide;
+
+use crate::channels::preview::{Affected, affected};
+use crate::error::{BrokerError, not_ready};
+use crate::monitoring::Monitoring;
+use crate::queues::Cut;
+
+/// Longest wait for the part of a node.
+const PART_WITHIN: Duration = Duration::from_secs(3);
+/// A node reads no delivery time later than this after the request, so that its part is in time.
+const READ_WITHIN: Duration = Duration::from_secs(2);
+/// Most channels in an answer.
+const LISTED_MAX: usize = 1_000;
+
+impl Monitoring<'_> {
+    /// Collects the losses from all nodes. Only counts the channels that the client may not see.
+    pub(super) async fn preview(self, change: ProposedChange) -> Result<ChangePreview, BrokerError> {
+        self.channels().check_change(&change).await?;
+        let catalogue = self.context.open()?.catalogue();
+        let all = affected(&catalogue, &change)?;
+        if all.is_empty() {
+            return Ok(ChangePreview::default());
+        }
+        let parts = self.shared.own().forwarder().ask_all(typed::node_preview(change), PART_WITHIN).await;
+        let mut logs = BTreeMap::new();
+        for (log, losses) in parts.into_iter().flat_map(|(_, part)| part) {
+            // A deposed leader may answer, too.
+            let known: &mut Losses = logs.entry(log).or_insert(losses);
+            *known = std::cmp::max_by_key(*known, losses, severity);
+        }
+        let mut channels: Vec<_> = all.into_iter().map(|one| summed(one, &logs)).collect();
+        channels.retain(ChannelPreview::is_at_risk);
+        let at_risk = channels.len();
+        let unknown_partitions = channels.iter().map(|one| u64::from(one.unknown_partitions)).sum();
+        channels.retain(|one| self.context.may(Operation::Describe, ResourceKind::Channel, &one.name));
+        channels.sort_by_key(|one| Reverse(severity(&one.losses)));
+        channels.truncate(LISTED_MAX);
+        Ok(ChangePreview { unlisted: wide(at_risk - channels.len()), channels, unknown_partitions })
+    }
+
+    /// The losses of the logs that this node leads.
+    pub(super) async fn losses_here(
+        self,
+        handle: &NodeHandle,
+        change: &ProposedChange,
+    ) -> Result<Vec<(LogId, Losses)>, BrokerError> {
+        let effects = self.context.effects();
+        let deadline = effects.after(READ_WITHIN);
+        self.context.catch_up_catalogue().await;
+        let catalogue = handle.catalogue();
+        let led = self.served_groups(handle);
+        let mut logs = Vec::new();
+        for Affected { channel, limits, .. } in affected(&catalogue, change)? {
+            let here = channel.logs().filter(|(_, group)| led.contains(group));
+            logs.extend(here.map(|(log, group)| (log, group, limits)));
+        }
+        let busy = || not_ready!("the losses of a change");
+        let turn = self.context.turn(self.records().time_lookups(), deadline).await.ok_or_else(busy)?;
+        let node = handle.clone();
+        let cutting = effects.blocking(async move {
+            let cuts = logs.into_iter().filter_map(|(log, group, limits)| cut(&node, log, group, limits));
+            let cuts: Vec<_> = cuts.collect();
+            drop(turn);
+            cuts
+        });
+        let mut all = Vec::new();
+        for cut in cutting.await.map_err(|_| busy())? {
+            let losses = self.queues().losses(handle, &catalogue, &cut, deadline).await;
+            all.extend(losses.map(|losses| (cut.log, losses)));
+        }
+        Ok(all)
+    }
+}
+
+/// `None` if the log is not open, or cannot be read. May block on files.
+fn cut(node: &NodeHandle, log: LogId, group: GroupId, limits: StricterLimits) -> Option<Cut> {
+    let reader = node.reader(log)?;
+    let start = node.log_start(log)?;
+    let first_kept = limits.first_kept(node, &reader).ok()?.max(start);
+    Some(Cut { log, group, limits, start, first_kept, local_start: reader.start(), end: reader.end() })
+}
+
+fn summed(
+    Affected { channel, mut preview, .. }: Affected<'_>,
+    logs: &BTreeMap<LogId, Losses>,
+) -> ChannelPreview {
+    for (log, _) in channel.logs() {
+        match logs.get(&log) {
+            Some(losses) => preview.losses = preview.losses.plus(*losses),
+            None => preview.unknown_partitions += 1,
+        }
+    }
+    preview
+}
+
+/// Lost work is worse than lost records that may have been read.
+const fn severity(losses: &Losses) -> (u64, u64) {
+    (losses.jobs.saturating_add(losses.delayed), losses.records)
+}

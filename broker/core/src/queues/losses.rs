@@ -1,0 +1,181 @@
+//! Counts the jobs and the delayed records that stricter limits would remove from a log.
+//!
+//! The state of a queue shows its unfinished jobs, except the delayed ones: it stores nothing for a single one, and does not know
+//! those that it has not reached. So the leader reads the delivery times of a channel with delays, from the first record that a
+//! queue needs. A record that is young now is lost too if it reaches the new age before its delivery time.
+//!
+//! The reads have a deadline. The records behind it count as unexamined, never as safe.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tidelog_engine::log::LogReader;
+use tidelog_messages::protocol::{Isolation, Losses};
+use tidelog_node::StricterLimits;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{Due, Queue, QueueKey, Span};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
+
+use super::WorkQueues;
+use super::delays::span_of;
+use super::pages::Access;
+use crate::effects::Deadline;
+
+/// A log at one moment, and where new limits cut it.
+#[derive(Debug)]
+pub(crate) struct Cut {
+    pub(crate) log: LogId,
+    pub(crate) group: GroupId,
+    pub(crate) limits: StricterLimits,
+    /// The log start.
+    pub(crate) start: Offset,
+    /// The limits keep the records from here on.
+    pub(crate) first_kept: Offset,
+    /// Only the archive has the records below this offset.
+    pub(crate) local_start: Offset,
+    pub(crate) end: Offset,
+}
+
+/// What one queue has yet to finish.
+struct Backlog {
+    start: Offset,
+    /// Its jobs below the cut, without the delayed records that it has passed.
+    jobs: u64,
+    spans: BTreeMap<Offset, Span>,
+    mark: Due,
+}
+
+impl Backlog {
+    fn of(queue: &Queue, cut: &Cut) -> Self {
+        let removed = cut.start..cut.first_kept;
+        let holes = queue.records().range(removed.clone()).filter(|(_, record)| record.copy.is_none());
+        let dead = queue.dead_letters.range(removed).filter(|(_, dead)| dead.copy().is_none());
+        let unreached = length(queue.progress.next.max(cut.start)..cut.first_kept);
+        Self {
+            start: queue.start(),
+            jobs: unreached.saturating_add(wide(holes.count() + dead.count())),
+            spans: queue.spans.clone(),
+            mark: queue.progress.mark,
+        }
+    }
+
+    /// Whether it has passed this delayed record, and has not taken it yet.
+    fn waits_for(&self, due: Due) -> bool {
+        due > self.mark && span_of(&self.spans, due.1).is_some()
+    }
+}
+
+impl WorkQueues<'_> {
+    /// What a log loses by a cut. `None` if it is no longer open here.
+    pub(crate) async fn losses(
+        self,
+        handle: &NodeHandle,
+        catalogue: &Catalogue,
+        cut: &Cut,
+        deadline: Deadline,
+    ) -> Option<Losses> {
+        let backlogs = backlogs(handle, catalogue, cut)?;
+        let mut losses = Losses {
+            stored: length(cut.start..cut.end),
+            records: length(cut.start..cut.first_kept),
+            jobs: backlogs.iter().map(|backlog| backlog.jobs).fold(0, u64::saturating_add),
+            ..Losses::default()
+        };
+        let mut unknown_from = if cut.limits.needs_archive() { cut.first_kept } else { cut.local_start };
+        if catalogue.channel_of(cut.log.generation)?.settings.delays() {
+            let needed =
+                backlogs.iter().map(|backlog| backlog.start).min().unwrap_or_default().max(cut.start);
+            let end = if cut.limits.age_ms.is_some() { cut.end } else { cut.first_kept };
+            let mut unread = needed.max(cut.local_start)..end;
+            // Each page has at least one offset.
+            while !unread.is_empty() {
+                let page = Box::pin(self.losses_of_page(handle, cut, &backlogs, unread.clone()));
+                let Some((found, next)) = self.context.effects().by(deadline, page).await.flatten() else {
+                    break;
+                };
+                losses = losses.plus(found);
+                unread.start = next;
+            }
+            losses.unexamined = length(unread);
+            if needed < end {
+                unknown_from = unknown_from.min(needed);
+            }
+        }
+        losses.unexamined = losses.unexamined.saturating_add(length(unknown_from..cut.local_start));
+        Some(losses)
+    }
+
+    /// The losses among the first of these `offsets`, and the next offset. `None` if they cannot be read now.
+    async fn losses_of_page(
+        self,
+        handle: &NodeHandle,
+        cut: &Cut,
+        backlogs: &[Backlog],
+        offsets: Range<Offset>,
+    ) -> Option<(Losses, Offset)> {
+        let page = self.read_page(cut.log, Isolation::Uncommitted, offsets.start, Access::Sequential).await;
+        let page = page.ok().filter(|page| page.next > offsets.start)?;
+        let now = handle.append_time();
+        let mut losses = Losses::default();
+        let mut kept = Vec::new();
+        for (record, _) in page.records.iter().filter(|(record, _)| offsets.contains(&record.offset)) {
+            let Some(time) = record.deliver_at else { continue };
+            let due = (time, record.offset);
+            if record.offset < cut.first_kept {
+                losses.jobs += wide(backlogs.iter().filter(|backlog| backlog.waits_for(due)).count());
+                losses.delayed += u64::from(time > now);
+            } else if time > now {
+                kept.push(due);
+            }
+        }
+        if let Some(age_ms) = cut.limits.age_ms.filter(|_| !kept.is_empty()) {
+            let reader = handle.reader(cut.log)?;
+            let counting =
+                self.context.effects().blocking(async move { expiring_early(&reader, &kept, age_ms) });
+            losses.delayed += counting.await.ok()??;
+        }
+        Some((losses, page.next))
+    }
+}
+
+/// The queues of the active subscriptions to the log.
+fn backlogs(handle: &NodeHandle, catalogue: &Catalogue, cut: &Cut) -> Option<Vec<Backlog>> {
+    let name = &catalogue.channel_of(cut.log.generation)?.name;
+    let groups = catalogue.share_groups();
+    let is_active = |queue| Some(groups.owner(queue)?.1.channels.get(name)?.is_active);
+    let active = groups.of_channel(name).filter(|queue| is_active(*queue) == Some(true));
+    let backlog = |queue| {
+        handle.readers().read_queues(cut.group, cut.log, |queues| {
+            match queues.all().get(&QueueKey { log: cut.log, queue }) {
+                Some(stored) => Backlog::of(stored, cut),
+                None => Backlog::of(&Queue::at(cut.start, TimestampMs::ZERO), cut),
+            }
+        })
+    };
+    active.map(backlog).collect()
+}
+
+/// How many of the `records`, in the order of their offsets, reach `age_ms` before their delivery time. May block on files.
+fn expiring_early(reader: &LogReader, records: &[Due], age_ms: u64) -> Option<u64> {
+    let expiry = |offset: Offset| {
+        let appended = reader.append_time_from(offset).ok()??;
+        Some(TimestampMs(appended.get().saturating_add_unsigned(age_ms)))
+    };
+    // Append times never fall, so these two decide most records without a read.
+    let mut earliest = expiry(records.first()?.1)?;
+    let latest = expiry(records.last()?.1)?;
+    let mut count = 0;
+    for &(due, offset) in records {
+        if earliest < due && due <= latest {
+            earliest = expiry(offset)?;
+        }
+        count += u64::from(earliest < due);
+    }
+    Some(count)
+}
+
+const fn length(offsets: Range<Offset>) -> u64 {
+    offsets.end.get().saturating_sub(offsets.start.get())
+}
