@@ -198,6 +198,7 @@ impl Features {
             settings: Arc::clone(&settings),
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),
+            channels: Arc::clone(&channels),
             transactions: Arc::clone(&transactions),
             records: Arc::clone(&records),
             groups: Arc::clone(&groups),

@@ -12,7 +12,8 @@ use tidelog_state::cluster::settings::{Values, section_of};
 use tidelog_wire::codes::Coded;
 use tidelog_wire::suggest::nearest;
 
-use super::{ConfigError, Configuration, KEYS, Origin};
+use super::keys::KEYS;
+use super::{ConfigError, Configuration, Origin, oidc};
 
 /// Each key with the file of a secret, and the key with the address that gets this secret.
 const SECRETS: [(&str, &str); 2] =
@@ -103,6 +104,9 @@ impl Configuration {
             let of_issuer = KEYS.iter().filter(|key| section_of(key.name) == section.name());
             keys.extend(of_issuer.map(|key| (key.name.to_owned(), key.default.to_owned())));
         }
+        for (withdrawn, _) in over.iter().filter(|(key, value)| key.ends_with(".issuer") && value.is_empty()) {
+            keys.extend(oidc::needing_issuer(withdrawn).map(|key| (key, String::new())));
+        }
         let overlaid = Self::with_keys(Some(self), &keys).map_err(of_cluster)?;
         self.check_secrets(&overlaid)?;
         Ok(overlaid)
@@ -122,7 +126,7 @@ impl Configuration {
     }
 
     fn all_values(&self) -> Values {
-        self.settings.texts().into_iter().map(|(key, text)| (key.to_owned(), text)).collect()
+        self.settings.all_texts().into_iter().collect()
     }
 }
 
@@ -185,6 +189,16 @@ mod tests {
         assert!(matches!(moved(&allowing, "https://new.example.evil"), Err(SettingError::Secret { .. })));
         moved(&allowing, "https://new.example").unwrap();
         moved(&allowing, "https://old.example").unwrap();
+    }
+
+    #[test]
+    fn the_cluster_adds_and_withdraws_a_further_issuer() {
+        let pods = [("oidc.issuers.pods.issuer", "https://pods.example"), ("oidc.issuers.pods.audience", "tidelog")];
+        let issuers = |file: &Configuration, over| file.overlaid(Section::Oidc, &values(over)).unwrap().settings.issuers();
+        assert_eq!(issuers(&with_console(&[]), &pods).len(), 2);
+        assert_eq!(file(&pods).shared_values(), values(&pods));
+
+        assert_eq!(issuers(&with_console(&pods), &[("oidc.issuers.pods.issuer", "")]).len(), 1);
     }
 
     #[test]

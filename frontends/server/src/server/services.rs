@@ -100,7 +100,7 @@ impl LocalSettings for Services {
             if section == Section::Schemas {
                 return super::schemas::try_registry(&settings).await;
             }
-            if section == Section::Oidc { oidc::try_provider(&settings).await } else { Ok(()) }
+            if section == Section::Oidc { oidc::try_issuers(&settings).await } else { Ok(()) }
         })
     }
 
