@@ -23,6 +23,7 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="certificate_expiring", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="archive_lagging", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="drill_failed", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="backup_missed", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="clock_skew", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="time_in_doubt", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="limit_near", level="degraded"}', values: 0x3 1x3 0x3}
@@ -43,7 +44,7 @@ tests:
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 35}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 36}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -65,6 +66,7 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogCertificateExpiring", alertstate="firing", kind="certificate_expiring", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogArchiveLagging", alertstate="firing", kind="archive_lagging", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogDrillFailed", alertstate="firing", kind="drill_failed", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogBackupMissed", alertstate="firing", kind="backup_missed", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogClockSkew", alertstate="firing", kind="clock_skew", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTimeInDoubt", alertstate="firing", kind="time_in_doubt", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogLimitNear", alertstate="firing", kind="limit_near", level="degraded", severity="warning"}', value: 1}

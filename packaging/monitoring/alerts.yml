@@ -178,6 +178,15 @@ groups:
           summary: The last restore drill has failed
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#drill_failed
+      - alert: TidelogBackupMissed
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="backup_missed"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A scheduled backup is missing
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#backup_missed
       - alert: TidelogClockSkew
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="clock_skew"}) > 0
         for: 30s

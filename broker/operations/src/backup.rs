@@ -10,12 +10,15 @@
 //! A barrier needs apply version 2. Without that, the leaders make no copies, and save their current state. The order of
 //! step 2 is enough then, because there are no transactions.
 //!
-//! [`list`] uses the store directly, so it also works after the cluster is lost.
+//! Every request is safe to repeat. So a slow or lost answer ends no backup: only the time without progress does.
+//!
+//! [`list`] uses the store directly, so it also works after the cluster is lost. [`schedule`] takes backups inside a node.
 //!
 //! Not here: what the nodes check (`tidelog_node::maintenance`).
 
 mod barrier;
 pub mod list;
+pub mod schedule;
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,16 +26,14 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tidelog_archive::ArchiveId;
-use tidelog_messages::protocol::{
-    BackupProgress, BackupStep, ChannelState, MemberGroup, Outcome, ShareGroupInfo, typed,
-};
+use tidelog_messages::protocol::{BackupProgress, BackupStep, ChannelState, Outcome, ShareGroupInfo, typed};
 use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::codes::Code;
 use tidelog_wire::ids::{Generation, GroupId, Offset, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
 
 use crate::Progress;
-use crate::client::AdminClient;
+use crate::client::{AdminClient, is_transient};
 use crate::concurrently::each;
 use crate::error::{OperationError, Result};
 
@@ -42,7 +43,7 @@ const UNUSABLE_NAME: Code = Code::new(1255);
 const GROUPS_AT_ONCE: usize = 64;
 /// Attempts to save the state of a barrier. Each may delay commits.
 const BARRIERS_MAX: u32 = 8;
-/// The same, including those during which a group has split or a replica has moved.
+/// The same, including those during which a group has split, or a replica or a leader has moved.
 const REBALANCING_BARRIERS_MAX: u32 = 256;
 /// Pause after a request without an answer.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -91,6 +92,7 @@ pub struct Taken {
 /// The backup may be incomplete. After [`OperationError::NoBarrier`], it certainly is.
 pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<Taken> {
     let Options { name, channels, keep, reads_back, timeout: limit, seed } = options;
+    let client = &client.patient(limit);
     let info = client.call(typed::archive()).await?;
     for channel in &channels {
         client.channel(channel).await?;
@@ -168,8 +170,7 @@ async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random:
         };
         let after = asking.client.call(typed::cluster()).await?.groups;
         attempts += 1;
-        let members = |group: &MemberGroup| (group.wanted.clone(), group.voters.clone());
-        unexplained += u32::from(before.iter().map(members).eq(after.iter().map(members)));
+        unexplained += u32::from(before == after);
         if unexplained == BARRIERS_MAX || attempts == REBALANCING_BARRIERS_MAX {
             return Err(OperationError::NoBarrier { attempts, why });
         }
@@ -301,7 +302,7 @@ impl Asking<'_> {
                     self.progress.advance(1);
                     return Ok(done);
                 }
-                Ok(Err(error)) if error.is_unavailable() => {
+                Ok(Err(error)) if is_transient(&error) => {
                     cause = error.to_string();
                     self.client.sleep(PAUSE).await;
                 }

@@ -1,11 +1,14 @@
 //! [`AdminClient`]: sends the requests of operations, and has the time and tasks that they use.
 //!
-//! Not here: finding leaders, retries and time limits. The [`Cluster`] does that.
+//! Not here: finding leaders, and the retries and the time limit of one request. The [`Cluster`] does that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_messages::protocol::{ChannelInfo, Cluster, Request, RequestError, TypedRequest, typed};
+use bytes::Bytes;
+use tidelog_messages::protocol::{
+    ChannelInfo, Cluster, PendingAnswer, Request, RequestError, TypedRequest, typed,
+};
 use tidelog_node::runtime::{Clock, Executor, Job};
 use tidelog_wire::ids::{LogId, NodeId, Partition};
 
@@ -13,6 +16,9 @@ use crate::copy::WINDOW;
 use crate::error::OperationError;
 
 type Result<T, E = RequestError> = std::result::Result<T, E>;
+
+/// Pause before a patient client asks again.
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// The client through which an operation uses a cluster. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -40,6 +46,11 @@ impl AdminClient {
     #[must_use]
     pub fn with_read_ahead(self, batches: usize) -> Self {
         Self { read_ahead: batches, ..self }
+    }
+
+    /// A client that repeats each question without side effects for up to `limit`, while no node answers it.
+    pub(crate) fn patient(&self, limit: Duration) -> Self {
+        Self { cluster: Arc::new(Patient { client: self.clone(), limit }), ..self.clone() }
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -92,4 +103,38 @@ impl AdminClient {
         let partitions = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX);
         Err(OperationError::UnknownPartition { channel: channel.to_owned(), log, partitions })
     }
+}
+
+/// See [`AdminClient::patient`].
+#[derive(Debug)]
+struct Patient {
+    client: AdminClient,
+    limit: Duration,
+}
+
+impl Cluster for Patient {
+    type Error = RequestError;
+
+    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, RequestError> {
+        Box::pin(async move {
+            let deadline = self.client.now().saturating_add(self.limit);
+            loop {
+                let answer = self.client.cluster.call(request.clone(), payload.clone()).await;
+                let may_repeat = !request.has_side_effects() && self.client.now() < deadline;
+                if !(may_repeat && answer.as_ref().is_err_and(is_transient)) {
+                    return answer;
+                }
+                self.client.sleep(PAUSE).await;
+            }
+        })
+    }
+
+    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_, RequestError> {
+        self.client.cluster.send(node, request)
+    }
+}
+
+/// Whether a request that is safe to repeat may succeed then. That includes one whose answer came too late, or not at all.
+pub(crate) fn is_transient(error: &RequestError) -> bool {
+    error.is_unavailable() || error.may_have_committed()
 }

@@ -9,6 +9,8 @@
 //! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
 //! 6. It gives mirrored channels back to their mirrors, which are paused (`mirrors`).
 //!
+//! The result says how far each partition is covered, and names those that nobody was archiving (`coverage`).
+//!
 //! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
 //! what is missing, and fails. If the store or the cluster does not answer, nothing is known to be lost, so the
 //! command stops. You can repeat it: it continues where a log ends, if the chain there is that of the archive.
@@ -16,6 +18,7 @@
 //! Not here: what the archive contains (`tidelog-archive`).
 
 mod archived;
+mod coverage;
 mod defaults;
 mod keys;
 mod mirrors;
@@ -43,6 +46,7 @@ use crate::concurrently::each;
 use crate::copy::{self, Copies, Scope};
 use crate::error::{OperationError, Result};
 use archived::{Copier, Partition};
+pub use coverage::Covered;
 use defaults::Defaults;
 use plan::SavedChannel;
 pub use plan::Wanted;
@@ -122,6 +126,9 @@ pub async fn run(
         false => None,
     };
     let mut saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
+    if wanted.is_all() {
+        restored.missing.extend(source.stale_groups());
+    }
     let passwords =
         Box::pin(source.find_keys(client, &mut saved, wanted.is_all(), archive.id() == own, &mut restored))
             .await?;

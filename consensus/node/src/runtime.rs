@@ -85,8 +85,8 @@ pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;
 pub use cluster::replacement::OtherDirectory;
 pub use config::{
-    Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, ParallelApply, Reformat, ScrubPace, Start,
-    StartError, WhenDiskFull, WriteBuffers,
+    Addresses, ArchiveConfig, BackupSchedule, GivenUp, NodeConfig, NodeTuning, ParallelApply, Reformat,
+    ScrubPace, Start, StartError, WhenDiskFull, WriteBuffers,
 };
 pub use executor::watchdog::failures::BATCH_COMPACTION;
 pub(crate) use executor::watchdog::failures::note_attempt;

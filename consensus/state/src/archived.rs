@@ -183,6 +183,19 @@ impl ArchivedState {
         self.logs.get(&log).copied().or_else(begin)
     }
 
+    /// The last group that is known to have had a log. The child of a split has a higher id than its parent.
+    #[must_use]
+    pub fn group_of(&self, log: LogId) -> Option<GroupId> {
+        let channel = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(log.generation));
+        let listed =
+            channel.filter(|channel| channel.is_live()).and_then(|channel| channel.group(log.partition));
+        let child = || {
+            let mut splits = self.splits.iter();
+            splits.rfind(|(_, (_, split))| split.plan.logs.contains(&log)).map(|(child, _)| *child)
+        };
+        listed.max(self.owners.get(&log).map(|(_, owner)| *owner).or_else(child))
+    }
+
     /// The archived segments of a log that belong to this state, in order and perhaps with gaps. They lead to the
     /// offset and chain `end` of a backup, or else to the newest record. The caller needs no record below `start`.
     ///

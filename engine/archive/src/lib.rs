@@ -1,6 +1,6 @@
 //! The archive: a copy of logs in an object store, from which a cluster can be restored.
 //!
-//! It contains only objects that never change, and the name of each determines its content. So
+//! Apart from the [`Coverage`] reports, its objects never change, and the name of each determines its content. So
 //! - an old and a new leader can write at the same time: they write the same objects,
 //! - every step can be repeated, and an upload continues at the first missing piece,
 //! - no object is ever overwritten with something else, so no reader sees half of a change.
@@ -26,6 +26,7 @@
 mod archive;
 mod backup;
 mod checkpoints;
+mod coverage;
 mod digest;
 mod download;
 mod error;
@@ -44,6 +45,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use archive::{Archive, Check};
 pub use backup::{Backup, BackupLog, StoredBackup};
 pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
+pub use coverage::{Coverage, CurrentCheckpoint, GroupCoverage};
 pub use digest::Digest;
 pub use download::{download, salvage};
 pub use error::ArchiveError;

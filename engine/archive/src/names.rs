@@ -11,6 +11,7 @@
 //! | `<id>/backups/<name>/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a backup |
 //! | `<id>/backups/<name>/manifest.json` | manifest of a backup |
 //! | `<id>/keys/<generation>/<key>-<master key>.key` | a wrapped key of a channel |
+//! | `<id>/coverage/<node>.json` | coverage report of a node |
 //!
 //! `<id>` is an [`ArchiveId`]. `<segment>` is `<base>-<end>-<chain_start>-<chain_end>`. Offsets have a fixed
 //! width, so a sorted listing is in the order of the log. `<digest>` is the first half of the SHA-256.
@@ -30,7 +31,7 @@ use std::str::FromStr;
 use tidelog_engine::encryption::{KeyId, MasterKeyId, key_file};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{
-    Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, Partition, RaftIndex, Term,
+    Chain, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset, Partition, RaftIndex, Term,
 };
 
 use crate::digest::{Digest, HALF_DIGITS};
@@ -236,6 +237,20 @@ impl Names {
         format!("{folder}{group}/{}-{}-{digest}.checkpoint", term.get(), index.get())
     }
 
+    /// The folder of all coverage reports.
+    pub(crate) fn all_coverage(self) -> String {
+        format!("{}/coverage/", self.id)
+    }
+
+    pub(crate) fn coverage(self, node: NodeId) -> String {
+        format!("{}{node}.json", self.all_coverage())
+    }
+
+    pub(crate) fn parse_coverage(self, name: &str) -> Option<NodeId> {
+        let node = NodeId(name.strip_prefix(&self.all_coverage())?.strip_suffix(".json")?.parse().ok()?);
+        (self.coverage(node) == name).then_some(node)
+    }
+
     /// The folder of all key files.
     pub(crate) fn all_keys(self) -> String {
         format!("{}/keys/", self.id)
@@ -351,6 +366,7 @@ mod tests {
                 NAMES.key(Generation(7), (KeyId(1), MasterKeyId(2))),
                 format!("{id}/keys/7/0000000000000001-0000000000000002.key"),
             ),
+            (NAMES.coverage(NodeId(4)), format!("{id}/coverage/4.json")),
             (NAMES.marker(), format!("clusters/{id}")),
             (NAMES.manifest(&segment()), format!("{id}/logs/7/3/{key}.json")),
             (

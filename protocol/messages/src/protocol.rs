@@ -84,7 +84,8 @@ pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
 pub use health::{
     Affected, AffectedChannel, ArchiveReport, CertificateReport, DamagedLog, DiskReport, Drill, Finding,
     FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitScope, LimitUse, LinkReport,
-    LossBudget, NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, StaleKeys, StalledTask, Transfer,
+    LossBudget, MissedBackup, NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, StaleKeys,
+    StalledTask, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use keys::{

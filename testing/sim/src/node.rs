@@ -265,6 +265,7 @@ fn archive(store: &Arc<Store>, settings: &Settings) -> ArchiveConfig {
         cache_bytes: settings.archive_cache_bytes,
         drill_every: Some(Duration::from_micros(settings.drill_micros)),
         when_disk_full: WhenDiskFull::Refuse,
+        backup_schedule: settings.backups.schedule,
     }
 }
 

@@ -19,6 +19,7 @@ use crate::error::{CliError, Result};
 use crate::online;
 use crate::output::{Answer, Output, printable, row, table};
 use crate::progress::{self, Bar};
+use crate::times;
 use crate::values::{channel_name, until};
 
 /// The flags of `tidelog restore`.
@@ -80,13 +81,41 @@ impl Answer for Restored {
     fn text(&self) -> String {
         let rows = self.partitions.iter().map(|log| {
             let ([start, end], compared) = (log.offsets, log.compared.len());
-            row(&[&log.channel, &log.partition, &start, &end, &log.chain, &compared, &log.removed, &log.lost])
+            let time = log.covered.time_ms.map_or_else(|| "unknown".to_owned(), times::rfc3339);
+            row(&[
+                &log.channel,
+                &log.partition,
+                &start,
+                &end,
+                &log.covered.offset,
+                &time,
+                &log.chain,
+                &compared,
+                &log.removed,
+                &log.lost,
+            ])
         });
-        let head =
-            ["channel", "partition", "start", "end", "chain", "replicas", "removed by retention", "lost"];
+        let head = [
+            "channel",
+            "partition",
+            "start",
+            "end",
+            "covered to",
+            "covered until",
+            "chain",
+            "replicas",
+            "removed by retention",
+            "lost",
+        ];
         let point =
             self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
         let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
+        if let Some(time) = self.covered_until().filter(|_| self.backup.is_none()) {
+            lines.push(format!(
+                "these partitions are covered until {}; later records may be lost",
+                times::rfc3339(time)
+            ));
+        }
         lines.extend(self.paused_mirrors.iter().map(|name| {
             format!("mirror {name} is paused: give the nodes {name}.properties, and run `tidelog mirror resume {name}`")
         }));

@@ -1,6 +1,7 @@
 //! docs/operations/archive.md: a backup is a point to return to, and a restore says what it lacks.
 
 mod barrier;
+mod coverage;
 mod queues;
 mod transactions;
 
@@ -280,7 +281,9 @@ fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
     old.send("late", &records(0..100));
     old.json(&["backup", "--name", "late"]);
     drop(old);
-    let newer = ["/groups/0/", "/backups/late/"].into_iter().flat_map(|part| objects(store.path(), part));
+    let newer = ["/groups/0/", "/backups/late/", "/coverage/"]
+        .into_iter()
+        .flat_map(|part| objects(store.path(), part));
     newer.for_each(|object| std::fs::remove_file(object).unwrap());
 
     let new = Cluster::of(1);
@@ -377,7 +380,9 @@ fn trimmed_records_do_not_return_with_a_channel_whose_deletion_is_half_archived(
     old.delete("emptied");
     old.json(&["backup", "--name", "late"]);
     drop(old);
-    let newer = ["/groups/0/", "/backups/late/"].into_iter().flat_map(|part| objects(store.path(), part));
+    let newer = ["/groups/0/", "/backups/late/", "/coverage/"]
+        .into_iter()
+        .flat_map(|part| objects(store.path(), part));
     newer.for_each(|object| std::fs::remove_file(object).unwrap());
 
     let new = Cluster::of(1);
@@ -434,7 +439,9 @@ fn an_unknown_channel_does_not_fail_the_restore_of_another_one() {
         old.json(&["backup", "--name", name]);
     }
     drop(old);
-    let newer = ["/groups/0/", "/backups/late/"].into_iter().flat_map(|part| objects(store.path(), part));
+    let newer = ["/groups/0/", "/backups/late/", "/coverage/"]
+        .into_iter()
+        .flat_map(|part| objects(store.path(), part));
     newer.for_each(|object| std::fs::remove_file(object).unwrap());
 
     let new = Cluster::of(1);

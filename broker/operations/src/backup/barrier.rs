@@ -21,7 +21,7 @@ use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
 use super::{Barrier, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
-use crate::client::AdminClient;
+use crate::client::{AdminClient, is_transient};
 use crate::concurrently::each;
 use crate::error::{OperationError, Result};
 
@@ -48,7 +48,7 @@ pub(super) async fn probe(client: &AdminClient, groups: &[GroupId], limit: Durat
                 .timeout(left, client.call(typed::barrier(0, group, BarrierStep::Probe)))
                 .await
             {
-                Ok(Err(error)) if error.is_unavailable() => {
+                Ok(Err(error)) if is_transient(&error) => {
                     cause = error.to_string();
                     client.sleep(PAUSE).await;
                 }

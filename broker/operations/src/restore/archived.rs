@@ -11,6 +11,7 @@ use tidelog_archive::{Absent, Archive, Manifest, salvage};
 use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, typed};
 use tidelog_wire::ids::{LogId, Offset};
 
+use super::coverage::ReadLog;
 use super::plan::{SavedChannel, SavedLog};
 use super::reading::Reading;
 use super::report::RestoredLog;
@@ -180,6 +181,9 @@ impl Copier {
             removed.insert(0, older);
         }
         missing.extend(pass.shortcomings(saved));
+        let first_lost = lost.first().map(|lost| lost.start);
+        let read = ReadLog { saved, reading, until: self.until, end: pass.copied_end, first_lost };
+        missing.extend(read.unknown_records());
         let lacking = partition.lost_before_start().into_iter().chain(lost.iter().cloned()).collect();
         let (from, log, offsets, chain) = (saved.log, target.log, [start, end], chain_text(chain));
         let (lost, removed, compacted_to) = (Ranges::of(lost), Ranges::of(removed), pass.compacted_to);
@@ -193,6 +197,7 @@ impl Copier {
             offsets,
             chain,
             compared,
+            covered: read.covered(),
             lost,
             removed,
             ended,

@@ -13,6 +13,7 @@ use tidelog_state::archived::Extent;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
 use super::Until;
+use super::coverage::Tail;
 use super::report::Restored;
 use super::source::Source;
 use super::transactions::Recorded;
@@ -55,6 +56,7 @@ pub(super) struct SavedLog {
     pub(super) ends_at_known: bool,
     /// Where the log ended when its channel was deleted.
     pub(super) closed_at: Option<Offset>,
+    pub(super) tail: Tail,
     pub(super) stored: StoredLog,
     pub(super) recorded: Recorded,
 }
@@ -126,7 +128,7 @@ impl Source {
                 let log = LogId { generation: *generation, partition };
                 let saved = match in_backup.get(&log) {
                     Some(in_backup) => self.of_backup(in_backup).await?,
-                    None => self.newest(log).await?,
+                    None => self.newest(log, channel.is_live).await?,
                 };
                 if self.backup.is_none() && until.is_none() {
                     note_unused(name, &saved, &pieces, restored);
@@ -213,12 +215,13 @@ impl Source {
             known: Some((end, chain)),
             ends_at_known: true,
             closed_at: None,
+            tail: Tail::default(),
             stored,
             recorded: self.recorded(log),
         })
     }
 
-    async fn newest(&self, log: LogId) -> Result<SavedLog> {
+    async fn newest(&self, log: LogId, is_live: bool) -> Result<SavedLog> {
         let (mut stored, extent) =
             (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
         let closed_at = self.state.closed_ends.get(&log).copied();
@@ -244,6 +247,7 @@ impl Source {
             known,
             ends_at_known: false,
             closed_at,
+            tail: self.tail(log, is_live),
             stored,
             recorded,
         })

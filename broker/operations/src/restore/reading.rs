@@ -7,6 +7,7 @@
 //! The first offsets of a gap get the ends of all open transactions ([`super::transactions`]). If it has too few, the next
 //! batches count as lost, too.
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
@@ -14,7 +15,7 @@ use tidelog_archive::Manifest;
 use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, SegmentPath};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{BatchLimits, StoredBatch};
-use tidelog_wire::ids::{Chain, ClusterId, Offset};
+use tidelog_wire::ids::{Chain, ClusterId, Offset, TimestampMs};
 
 use super::Until;
 use super::plan::SavedLog;
@@ -32,6 +33,8 @@ pub(super) struct Reading {
     pub(super) history: History,
     /// The offsets that the archive has delivered, in order.
     pub(super) present: Vec<Range<Offset>>,
+    /// The append time of the last batch in each of these ranges, by its first offset.
+    appended: BTreeMap<Offset, TimestampMs>,
     /// The copy has all that it should have below this offset. `None` until it reaches such a point.
     pub(super) stopped_at: Option<Offset>,
     /// Wanted offsets in a batch that `--until` divides.
@@ -62,6 +65,7 @@ impl Reading {
         Self {
             history,
             present,
+            appended: BTreeMap::new(),
             stopped_at: None,
             split: None,
             is_other_history,
@@ -88,6 +92,7 @@ impl Reading {
         }
         self.history = History { end: segment.end, chain: segment.chain_end };
         self.note_present(segment.base..segment.end);
+        self.note_appended(segment.end, manifest.appended.last);
         true
     }
 
@@ -175,7 +180,10 @@ impl Reading {
                         .filter(|split| !is_late && !split.is_empty());
                     return Ok(self.stop(offsets, Some(&batch)));
                 }
-                self.send(offsets, Some(&batch), chain, steps)
+                let end = offsets.end;
+                let flow = self.send(offsets, Some(&batch), chain, steps);
+                self.note_appended(end, appended);
+                flow
             }
             Dumped::Removed { offsets, chain } => {
                 let offsets = offsets.start.max(self.read_before)..offsets.end;
@@ -281,6 +289,18 @@ impl Reading {
             Some(last) if last.end == offsets.start => last.end = offsets.end,
             Some(_) | None => self.present.push(offsets),
         }
+    }
+
+    /// Notes the time of the batch that ends at `end`, if the copy has got it.
+    fn note_appended(&mut self, end: Offset, time: TimestampMs) {
+        if let Some(last) = self.present.last().filter(|last| last.end == end) {
+            self.appended.insert(last.start, time);
+        }
+    }
+
+    /// The append time of the last batch below `offset`, which is the end of the copy or the start of a gap.
+    pub(super) fn appended_below(&self, offset: Offset) -> Option<TimestampMs> {
+        self.appended.range(..offset).next_back().map(|(_, time)| *time)
     }
 
     /// The offset below which the copy should have all records of `saved`.

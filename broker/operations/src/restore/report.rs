@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use serde::Serialize;
 use tidelog_archive::{ArchiveId, BackupName};
-use tidelog_wire::ids::{LogId, NodeId, Offset};
+use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
 
+use super::coverage::Covered;
 use super::transactions::Ended;
 use crate::copy::{Copied, Positioned, RestoredAccess};
 use crate::error::{OperationError, Result};
@@ -63,6 +64,7 @@ pub struct RestoredLog {
     /// Chain at the end, on all compared nodes. It is that of the archive, unless records are lost or newly encrypted.
     pub chain: String,
     pub compared: Vec<NodeId>,
+    pub covered: Covered,
     /// Offsets that the cluster had, and the archive cannot deliver.
     pub lost: Ranges,
     /// Offsets that retention or a trim has removed since. For a backup: only from the copy, during the restore.
@@ -151,6 +153,12 @@ impl Restored {
         self.may_lack_results = may_be_torn.filter(|_| readers > 0);
         let ended = ended.or(has_transactions.then(Ended::default));
         self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
+    }
+
+    /// The time up to which all restored partitions are covered. `None` if that is unknown for one of them.
+    #[must_use]
+    pub fn covered_until(&self) -> Option<TimestampMs> {
+        self.partitions.iter().map(|log| log.covered.time_ms).min().flatten()
     }
 
     fn gaps(&self) -> usize {

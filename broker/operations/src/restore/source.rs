@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
+use tidelog_archive::{Archive, Backup, BackupName, Coverage, StoredCheckpoint, StoredLog};
 use tidelog_engine::replica::EntryId;
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::machine::Catalogue;
@@ -25,6 +25,11 @@ pub(super) struct Source {
     pub(super) stored: BTreeMap<LogId, StoredLog>,
     /// `None` for the newest state.
     pub(super) backup: Option<Backup>,
+    /// What the nodes have reported. Empty for a backup.
+    pub(super) coverage: Coverage,
+    /// For each group, the last entry of the newest checkpoint that the store lists, and of the one that is read.
+    pub(super) listed_at: BTreeMap<GroupId, (Term, RaftIndex)>,
+    pub(super) read_at: BTreeMap<GroupId, (Term, RaftIndex)>,
 }
 
 impl Source {
@@ -35,9 +40,19 @@ impl Source {
         now: TimestampMs,
         restored: &mut Restored,
     ) -> Result<Self> {
+        // The reports first. The cluster may still run, and then the store lists their checkpoints or newer ones.
+        let coverage = if backup.is_some() { Coverage::new() } else { archive.coverage().await? };
         let checkpoints = archive.checkpoints().await?;
         let stored = archive.stored_logs().await?;
-        let mut source = Self { archive, state: ArchivedState::default(), stored, backup: None };
+        let mut source = Self {
+            archive,
+            state: ArchivedState::default(),
+            stored,
+            backup: None,
+            coverage,
+            listed_at: BTreeMap::new(),
+            read_at: BTreeMap::new(),
+        };
         match backup {
             Some(name) => source.read_backup(name, &checkpoints, now, restored).await?,
             None => source.read_newest(&checkpoints, restored).await?,
@@ -74,6 +89,7 @@ impl Source {
             points.extend(known.into_iter().flat_map(|backup| backup.checkpoints));
         }
         let points = newest(&points, 1);
+        self.listed_at = points.iter().map(|(group, term, index)| (*group, (*term, *index))).collect();
         self.read(&points, checkpoints, restored).await?;
         self.read_unknown_groups(&points, checkpoints, restored).await
     }
@@ -132,6 +148,7 @@ impl Source {
             match found.whole {
                 Some((at, bytes)) => {
                     self.state.add(*group, &bytes)?;
+                    self.read_at.insert(*group, (at.term, at.index));
                     if (at.term, at.index) < (*term, *index) {
                         restored.missing.push(format!(
                             "the last changes of {what}, so an older state is restored: {why}"
@@ -207,7 +224,7 @@ fn has_group(points: &Points, group: GroupId) -> bool {
     points.iter().any(|(of, ..)| *of == group)
 }
 
-fn contents_of(group: GroupId) -> String {
+pub(super) fn contents_of(group: GroupId) -> String {
     if group == GroupId::META {
         "the list of channels, their settings, users and permissions".to_owned()
     } else {

@@ -13,7 +13,8 @@
 //! 6. It deletes the archived segments below the log start that no backup keeps ([`sweeping`]).
 //!
 //! At regular intervals it also restores a segment, to prove that this works ([`drill`]). On request, it takes
-//! part in a backup ([`backups`]). Key files come before all that needs them ([`keys`]).
+//! part in a backup ([`backups`]). Key files come before all that needs them ([`keys`]). Another task tells a
+//! later restore how current the archive is ([`coverage`]).
 //!
 //! Every step can be repeated, and two leaders at the same time write the same objects. So the task keeps
 //! no state that a new leader would need. Its memory ([`ArchivedLogs`]) only says what to do next: neither a
@@ -27,6 +28,7 @@
 
 pub(super) mod archived_logs;
 mod backups;
+mod coverage;
 mod drill;
 mod expiry;
 mod failures;
@@ -60,6 +62,7 @@ use super::scheduler::{Led, Scheduler};
 use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, Pace, ReplicaError, note_attempt};
 use archived_logs::{ArchivedLogs, Details};
 use backups::Backups;
+use coverage::{CopiedCheckpoint, Reporter};
 use failures::{Failures, PAUSE_MAX, Part};
 use uploading::{UPLOADS_MAX, Uploader};
 
@@ -95,6 +98,8 @@ pub(super) fn start(
         tasks.node.set_archive(uploader.archive.clone());
         // A task of their own, because one pass may take hours.
         tasks.node.spawn("backups", Pace::Regular, Backups::new(uploader.clone()).run(requests));
+        tasks.node.spawn("coverage", Pace::OnDemand, Reporter::new(tasks.clone(), uploader.clone()).run());
+        tasks.node.archive_state(|state| state.schedule = uploader.config.backup_schedule);
         uploader.open_reader(storage, cache).await;
         Archiving::new(tasks, uploader).run().await;
     });
@@ -374,10 +379,12 @@ impl Archiving {
         if last.is_some_and(|(_, age)| age < CHECKPOINT_EVERY) {
             return Ok(());
         }
+        let time = self.node.cluster_time();
         let Some(checkpoint) = self.uploader.newest_checkpoint(group).await? else { return Ok(()) };
         let (at, archive) = (checkpoint.applied, self.archive.clone());
         let was_stored = last.is_some_and(|(last, _)| last == at);
         if was_stored && last.is_some_and(|(_, age)| age < CHECK_EVERY) {
+            self.archived.set_checkpoint(group, CopiedCheckpoint { at, time });
             return Ok(());
         }
         if group == GroupId::META {
@@ -395,6 +402,7 @@ impl Archiving {
         };
         self.uploader.blocking(copy).await?;
         self.checkpoints.insert(group, (at, now));
+        self.archived.set_checkpoint(group, CopiedCheckpoint { at, time });
         Ok(())
     }
 

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use tidelog_archive::{Archive, ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_messages::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
+use tidelog_messages::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX, MissedBackup};
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::keys::WrappedKey;
 use tokio::sync::{mpsc, oneshot, watch};
+
+use super::config::BackupSchedule;
 
 /// Requests for backups that wait for their task. Further callers wait.
 const REQUESTS_MAX: usize = 64;
@@ -194,6 +196,9 @@ pub(crate) struct ArchiveState {
     pub(crate) doubted: Option<(LogId, Offset)>,
     /// Whether a backup has read records back whose drill had failed. Only a drill can show that they decrypt.
     pub(crate) repeats_drills: bool,
+    /// The schedule of backups, and the one that is overdue.
+    pub(crate) schedule: Option<BackupSchedule>,
+    pub(super) missed_backup: Option<MissedBackup>,
     /// The key files that an unfinished check has read back, and when it has read the last one.
     pub(super) keys_read: BTreeSet<(Generation, WrappedKey)>,
     pub(super) keys_read_at: Duration,

@@ -294,6 +294,21 @@ pub struct ArchiveConfig {
     pub drill_every: Option<Duration>,
     /// What happens if records that are not archived fill the disks.
     pub when_disk_full: WhenDiskFull,
+    /// When the cluster takes backups by itself. `None`: never.
+    pub backup_schedule: Option<BackupSchedule>,
+}
+
+/// A backup is due whenever the time since 1970, less `offset`, is a multiple of `every`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackupSchedule {
+    /// Time between two backups, in whole minutes.
+    pub every: Duration,
+    /// Time from midnight in UTC to one of them.
+    pub offset: Duration,
+    /// The cluster deletes each one at this age. `None`: never.
+    pub keep: Option<Duration>,
+    /// Whether the nodes read all archived bytes. Otherwise they check only manifests and lengths.
+    pub reads_back: bool,
 }
 
 /// What a leader does if the disks of its group are full, and the local limits of a log wait for the archive.

@@ -123,6 +123,7 @@ impl Archived {
                 cache_bytes: 1 << 20,
                 drill_every: None,
                 when_disk_full: WhenDiskFull::Refuse,
+                backup_schedule: None,
             });
             change(config.archive.as_mut().unwrap());
         })

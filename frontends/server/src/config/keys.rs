@@ -269,6 +269,14 @@ settings! {
     archive_cache: u64 = "archive.cache", "1GiB", Bytes { min: 64 << 20, max: 1 << 40 };
     #[doc = "Hours between two restore drills: a node restores an archived segment and compares it with the log. 0: only after a failed read."]
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };
+    #[doc = "Hours between two backups that the cluster takes by itself. Use the same on every node. 0: none."]
+    archive_backup_hours: u64 = "archive.backup_hours", "0", Number { min: 0, max: 8760 };
+    #[doc = "Hour of the day in UTC at which a scheduled backup is due. The others follow at their interval."]
+    archive_backup_utc_hour: u64 = "archive.backup_utc_hour", "0", Number { min: 0, max: 23 };
+    #[doc = "Days after which the cluster deletes a scheduled backup, but at least two intervals. 0: never."]
+    archive_backup_keep_days: u64 = "archive.backup_keep_days", "7", Number { min: 0, max: 36_500 };
+    #[doc = "Whether a scheduled backup checks only manifests and lengths of segments that were archived before. Otherwise it reads the whole archive back."]
+    archive_backup_quick: bool = "archive.backup_quick", "false", YES_NO;
     #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. Use the same on every node."]
     archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);
     #[doc = "File with the master keys for encryption at rest, one on each line. `tidelog keys generate` makes one. Keep it on another disk than the records. A change needs no restart. Empty: none."]

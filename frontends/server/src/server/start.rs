@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use jiff::Timestamp;
 use tidelog_archive::remote;
 use tidelog_broker::{Broker, BrokerError, MemoryLimit};
 use tidelog_consensus::raft_log::open_engine_log;
@@ -22,10 +23,12 @@ use tidelog_node::Node;
 use tidelog_node::keys::Encryption;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    self, ArchiveConfig, Fatal, NodeConfig, NodeHandle, Start, SystemClock, TokioExecutor,
+    self, ArchiveConfig, BackupSchedule, Fatal, NodeConfig, NodeHandle, Start, SystemClock, TokioExecutor,
 };
+use tidelog_operations::AdminClient;
+use tidelog_operations::backup::schedule;
 use tidelog_tls::{Credentials, HostCredentials};
-use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
+use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId, TimestampMs};
 use tokio::task::JoinSet;
 
 use super::capacity::Capacity;
@@ -179,6 +182,7 @@ pub(super) async fn start(
 
     let config = node_config(configuration, capacity.memory, &prepared, &host.addresses, metrics, fatal)?;
     signals.enter(Phase::Recovering(Arc::downgrade(&broker)));
+    let backup_seed = random_u64()?;
     let handle = Node::start(config).await?;
     for note in handle.recovery_notes() {
         tracing::info!("recovery: {note}");
@@ -188,6 +192,7 @@ pub(super) async fn start(
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     tokio::spawn(keys.run(Arc::clone(&broker), signals.reloads.clone()).boxed());
     spawn_tasks(&broker, &handle, configuration);
+    tokio::spawn(take_scheduled_backups(Arc::clone(&broker), handle.clone(), backup_seed).boxed());
 
     let mut serving = Serving {
         broker: Arc::clone(&broker),
@@ -248,6 +253,22 @@ fn spawn_tasks(broker: &Arc<Broker>, handle: &NodeHandle, configuration: &Config
     tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
     if let Some(name) = configuration.settings.cluster_name.clone() {
         tokio::spawn(async move { drop(naming.cluster().give_first_name(name).await) }.boxed());
+    }
+}
+
+/// Ends when the node stops.
+async fn take_scheduled_backups(broker: Arc<Broker>, handle: NodeHandle, seed: u64) {
+    let effects = broker.effects().clone();
+    let client = AdminClient::new(broker, effects.executor, effects.clock);
+    let date = |time: TimestampMs| {
+        let time = Timestamp::from_millisecond(time.get()).unwrap_or(Timestamp::MAX);
+        time.strftime("%Y%m%d-%H%M").to_string()
+    };
+    let mut stopping = handle.watch_stopping();
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+        () = schedule::run(client, handle, date, seed) => {}
     }
 }
 
@@ -403,7 +424,19 @@ fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
         drill_every: Some(Duration::from_secs(settings.archive_drill_hours.saturating_mul(3600)))
             .filter(|every| !every.is_zero()),
         when_disk_full: settings.archive_when_disk_full,
+        backup_schedule: backup_schedule(settings),
     }))
+}
+
+fn backup_schedule(settings: &Settings) -> Option<BackupSchedule> {
+    let hours = |hours: u64| Duration::from_secs(hours.saturating_mul(3600));
+    let keep = hours(settings.archive_backup_keep_days.saturating_mul(24));
+    (settings.archive_backup_hours > 0).then(|| BackupSchedule {
+        every: hours(settings.archive_backup_hours),
+        offset: hours(settings.archive_backup_utc_hour),
+        keep: Some(keep).filter(|keep| !keep.is_zero()),
+        reads_back: !settings.archive_backup_quick,
+    })
 }
 
 /// Returns a random number of 64 bits.

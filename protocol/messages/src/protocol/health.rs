@@ -232,6 +232,8 @@ enum_table! {
         SmallSocketBuffers => "small_socket_buffers",
         /// A node has repaired unreadable data several times.
         DiskFailing => "disk_failing",
+        /// The store lacks a backup that the schedule demands.
+        BackupMissed => "backup_missed",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.
@@ -590,6 +592,20 @@ pub struct ArchiveReport {
     pub failing: Option<(TimestampMs, String)>,
     /// A failed restore drill of a log that the node leads. Otherwise the last one since the node's start.
     pub drill: Option<Drill>,
+    /// A scheduled backup that the store lacks. Only the leader of the meta group reports it.
+    pub missed_backup: Option<MissedBackup>,
+}
+
+/// A scheduled backup that is overdue.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct MissedBackup {
+    /// When it was due.
+    pub due: TimestampMs,
+    /// The name of the newest complete scheduled backup.
+    pub newest: Option<String>,
+    /// Why the last attempt has failed. `None` while the first one runs.
+    pub error: Option<String>,
 }
 
 /// A restore drill: a node reads a part of the archive back, and compares it.

@@ -161,8 +161,9 @@ impl World<'_> {
     pub(super) fn harm(&mut self) -> Result<()> {
         let kind = self.rng.u8(..10);
         let mut objects = self.site.store.objects(&self.site.name);
-        // The model does not know which records need a key file.
-        objects.retain(|object| object.records.is_none() == (kind < 2) && !object.name.starts_with("keys/"));
+        // The model does not know which records need a key file, nor when a node replaces its coverage report.
+        let is_modelled = |name: &str| !name.starts_with("keys/") && !name.starts_with("coverage/");
+        objects.retain(|object| object.records.is_none() == (kind < 2) && is_modelled(&object.name));
         let mut damage = Damage::Lost;
         if kind != 2 {
             objects = Vec::from_iter(self.rng.choice(objects));

@@ -51,6 +51,26 @@ pub(super) struct ReportedLog {
     offsets: [u64; 2],
     pub(super) lost: Vec<[u64; 2]>,
     pub(super) removed: Vec<[u64; 2]>,
+    /// Older releases do not print it.
+    covered: Option<Covered>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+struct Covered {
+    offset: u64,
+}
+
+impl ReportedLog {
+    /// The violation if it claims to cover a lost offset, or more than it has.
+    fn check_covered(&self) -> Option<String> {
+        let [_, end] = self.offsets;
+        let limit = self.lost.first().map_or(end, |[from, _]| *from);
+        let covered = self.covered.filter(|covered| covered.offset > limit)?;
+        Some(format!(
+            "{}/{} is covered up to {}, beyond {limit}",
+            self.channel, self.partition, covered.offset
+        ))
+    }
 }
 
 /// What a restore has to return.
@@ -123,6 +143,7 @@ impl<'a> Expected<'a> {
             (self.is_excused, self.window) = (true, &self.model.moments);
         }
         let mut found = Vec::from_iter(self.check_verdict(report));
+        found.extend(report.partitions.iter().filter_map(ReportedLog::check_covered));
         let mut ends = BTreeMap::new();
         let names = self.window.iter().chain([&observed.state]).flat_map(|state| state.channels.keys());
         for name in names.collect::<BTreeSet<_>>() {

@@ -126,7 +126,7 @@ impl Settings {
             return self.only(Focus::Backups, &mut chance);
         }
         if self.archived_beyond.is_some() && chance.one_in(2) {
-            self.backups = BackupSettings { count: 1, pause_micros: 4_000_000, new_nodes: 1 };
+            self.backups = BackupSettings { count: 1, pause_micros: 4_000_000, new_nodes: 1, schedule: None };
         }
         self
     }
@@ -310,7 +310,7 @@ impl Settings {
     fn take_backups(&mut self, chance: &mut Chance) {
         use FaultKind::{CutLink, CutPower, Isolate, KillProcess, Pause, SlowDisk, Transfer};
         let new_nodes = if chance.one_in(3) { 3 } else { 1 };
-        self.backups = BackupSettings { count: 3, pause_micros: 1_000_000, new_nodes };
+        self.backups = BackupSettings { count: 3, pause_micros: 1_000_000, new_nodes, schedule: None };
         self.archived_beyond.get_or_insert((2 * self.segment_bytes).cast_signed());
         (self.data_groups, self.partitions) = (chance.between(2, 3), self.partitions.max(2));
         (self.readers, self.pause_micros, self.expiry_micros) = (1, 60_000, 3_600_000_000);

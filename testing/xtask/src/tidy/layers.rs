@@ -44,7 +44,7 @@ const CRATES: &[Crate] = &[
     Crate {
         name: "server",
         folder: "frontends/server",
-        uses: "archive broker consensus engine kafka-client messages mirror node oidc schemas state tls wire",
+        uses: "archive broker consensus engine kafka-client messages mirror node oidc operations schemas state tls wire",
     },
     Crate { name: "native", folder: "frontends/native", uses: "broker messages server tls wire" },
     Crate { name: "kafka", folder: "frontends/kafka", uses: "broker messages server tls wire" },

@@ -38,7 +38,14 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
     );
     // A node starts without the provider, and only a restart can correct its settings.
     let is_of_provider = finding.kind == FindingKind::OidcKeysStale;
-    finding.level == Level::Healthy || is_of_provider || is_behind || fills_slowly || is_of_mirror
+    // A restart endangers no older backup, and the next leader catches up.
+    let is_of_schedule = finding.kind == FindingKind::BackupMissed;
+    finding.level == Level::Healthy
+        || is_of_schedule
+        || is_of_provider
+        || is_behind
+        || fills_slowly
+        || is_of_mirror
 }
 
 #[cfg(test)]
@@ -59,6 +66,7 @@ mod tests {
             (FindingKind::DiskFilling, None, DiskReport { free_bytes: Some(1 << 20), ..slow }, false),
             (FindingKind::DiskFilling, None, DiskReport { is_full: true, ..slow }, false),
             (FindingKind::ArchiveLagging, None, slow, true),
+            (FindingKind::BackupMissed, Some(TimestampMs(1)), slow, true),
             (FindingKind::ArchiveLagging, Some(TimestampMs(1)), slow, false),
             (FindingKind::MirrorBehind, None, slow, true),
             (FindingKind::UnderReplicated, None, slow, false),

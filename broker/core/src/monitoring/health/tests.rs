@@ -413,7 +413,7 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
     fn either<T>(is_bad: bool, bad: T, good: T) -> T {
         if is_bad { bad } else { good }
     }
-    let cases: [(FindingKind, Change); 8] = [
+    let cases: [(FindingKind, Change); 9] = [
         (FindingKind::DiskFilling, |node, bad| node.disk.full_in_seconds = Some(either(bad, 2, 4) * 86_400)),
         (FindingKind::DiskFilling, |node, bad| node.disk.used_bytes = either(bad, 10, 8) << 40),
         (FindingKind::ClockSkew, |node, bad| node.time = TimestampMs(NOW.get() - either(bad, 11_000, 9_000))),
@@ -433,6 +433,11 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
         (FindingKind::DrillFailed, |node, bad| {
             let drill = Some(Drill { time: NOW, error: bad.then(|| "changed".to_owned()), log: None });
             node.archive = Some(ArchiveReport { drill, ..ArchiveReport::default() });
+        }),
+        (FindingKind::BackupMissed, |node, bad| {
+            let missed = tidelog_messages::protocol::MissedBackup { due: NOW, newest: None, error: None };
+            node.archive =
+                Some(ArchiveReport { missed_backup: bad.then_some(missed), ..ArchiveReport::default() });
         }),
         (FindingKind::LimitNear, |node, bad| {
             let next = NextStep::Person { task: String::new() };

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchivedSegment, PieceBytes, StoredLog};
 use tidelog_engine::log::{LogReader, OldSegments};
-use tidelog_wire::ids::{LogId, Offset, Term, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tokio::sync::Notify;
 
+use super::coverage::CopiedCheckpoint;
 use super::kept_backups::KeptBackups;
 use crate::maintenance::limits::{Limits, Removal};
 use crate::mutex::locked;
@@ -28,6 +29,8 @@ pub(in crate::maintenance) struct ArchivedLogs {
     logs: Mutex<BTreeMap<LogId, LogCopies>>,
     /// `None` before the first listing.
     backups: Mutex<Option<Arc<KeptBackups>>>,
+    /// For each group that this node has led.
+    checkpoints: Mutex<BTreeMap<GroupId, CopiedCheckpoint>>,
     asked: Notify,
 }
 
@@ -201,6 +204,14 @@ impl ArchivedLogs {
         segments: &mut OldSegments,
     ) -> Option<TimestampMs> {
         segments.appended_at(reader, self.safe_until(reader.log(), reader.start()))
+    }
+
+    pub(super) fn checkpoint(&self, group: GroupId) -> Option<CopiedCheckpoint> {
+        locked(&self.checkpoints).get(&group).copied()
+    }
+
+    pub(super) fn set_checkpoint(&self, group: GroupId, copied: CopiedCheckpoint) {
+        locked(&self.checkpoints).insert(group, copied);
     }
 
     pub(super) fn backups(&self) -> Option<Arc<KeptBackups>> {

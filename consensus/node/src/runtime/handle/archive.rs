@@ -5,16 +5,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{ArchiveId, ArchiveReader};
+use tidelog_archive::{ArchiveId, ArchiveReader, BackupName};
 use tidelog_engine::replica::EntryId;
-use tidelog_messages::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
+use tidelog_messages::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX, MissedBackup};
 use tidelog_state::cluster::events::FailedDrill;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
 use crate::mutex::locked;
+use crate::runtime::ReplicaError;
 use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Moment, Noted};
+use crate::runtime::config::BackupSchedule;
 use crate::runtime::threads::apply_queue::ApplyInput;
 
 /// How long a request waits for the end of its step.
@@ -42,7 +44,7 @@ impl NodeHandle {
     /// The state of the archive, for the logs that this node leads. `None` without an archive.
     #[must_use]
     pub fn archive_report(&self) -> Option<ArchiveReport> {
-        let (archive, ArchiveState { failing, passed, unreadable, .. }) =
+        let (archive, ArchiveState { failing, passed, unreadable, missed_backup, .. }) =
             (self.shared.archive.as_ref()?, self.archive_state(|state| state.clone())?);
         let failed = self.failed_drills().into_iter().max_by_key(|(_, drill)| drill.time);
         let failed = failed.map(|(log, FailedDrill { time, text, .. })| Drill {
@@ -56,7 +58,35 @@ impl NodeHandle {
             lag_seconds_max: archive.lag_max.as_secs(),
             failing: failing.map(|(since, error)| (since.seen_from(self.moment()), error)),
             drill: failed.or(unreadable).or(passed),
+            missed_backup,
         })
+    }
+
+    /// When the cluster takes backups by itself. `None` without an archive or a schedule, and for a moment after the start.
+    #[must_use]
+    pub fn backup_schedule(&self) -> Option<BackupSchedule> {
+        self.archive_state(|state| state.schedule).flatten()
+    }
+
+    /// Tells the verdict which scheduled backup is overdue, or that none is.
+    pub fn report_missed_backup(&self, missed: Option<MissedBackup>) {
+        self.archive_state(|state| state.missed_backup = missed);
+    }
+
+    /// The backups of which the store lists a manifest. `None` without an archive, and if the listing fails.
+    pub async fn complete_backups(&self) -> Option<Vec<BackupName>> {
+        let archive = self.shared.archive.as_ref()?.archive.get()?.clone();
+        let mut stopping = self.watch_stopping();
+        let list = async move {
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => Err(ReplicaError::Stopping),
+                listed = archive.stored_backups() => Ok(listed?),
+            }
+        };
+        let listed = self.run_blocking(Box::pin(list)).await;
+        let complete = listed.ok()?.into_iter().filter(|(_, stored)| stored.manifest_bytes.is_some());
+        Some(complete.map(|(name, _)| name).collect())
     }
 
     /// Asks for a restore drill of a record that a client could not read. Does nothing unless this node leads the log, and

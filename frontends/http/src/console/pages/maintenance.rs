@@ -188,7 +188,7 @@ pub(super) async fn backups(visit: &Visit) -> Result<Page, Problem> {
 fn archive(health: &Health) -> Markup {
     let rows = html! {
         @for (node, report) in reports(health).filter_map(|report| Some((report.node, report.archive.as_ref()?))) {
-            @let ArchiveReport { url, lag_seconds, lag_seconds_max, failing, drill } = report;
+            @let ArchiveReport { url, lag_seconds, lag_seconds_max, failing, drill, .. } = report;
             tr data-key=(node) {
                 th scope="row" { (widgets::node(node)) }
                 td.name {

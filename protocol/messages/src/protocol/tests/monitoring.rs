@@ -126,6 +126,11 @@ fn report() -> NodeReport {
             lag_seconds_max: 60,
             failing: Some((TIME, "E1605".to_owned())),
             drill: Some(Drill { time: TIME, error: Some("E1255".to_owned()), log: Some(LOG) }),
+            missed_backup: Some(MissedBackup {
+                due: TIME,
+                newest: Some("night".to_owned()),
+                error: Some("E3277".to_owned()),
+            }),
         }),
         limits: vec![LimitUse {
             what: "users".to_owned(),

@@ -222,8 +222,12 @@ fn the_newest_state_has_the_newest_cursor_in_any_mix_of_checkpoints() {
         archive.remove_backup(&BACKUP.parse().unwrap()).await.unwrap();
         // Each bit adds the newer checkpoint of one group: of the catalogue, of the parent, of the child.
         for mix in 0..8_u64 {
-            for object in
-                store.list("").await.unwrap().iter().filter(|object| object.name.contains("/groups/"))
+            for object in store
+                .list("")
+                .await
+                .unwrap()
+                .iter()
+                .filter(|object| ["/groups/", "/coverage/"].iter().any(|part| object.name.contains(part)))
             {
                 store.delete(&object.name).await.unwrap();
             }

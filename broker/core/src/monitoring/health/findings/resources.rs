@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidelog_messages::protocol::{
     CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level, LimitScope, LimitUse,
-    NodeReport,
+    MissedBackup, NodeReport,
 };
 use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -31,9 +31,15 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut limits: BTreeMap<&str, (NodeId, &LimitUse)> = BTreeMap::new();
     for report in survey.reports.values() {
         let certificates = report.certificates.iter().filter_map(|one| certificate(report, *one));
-        let own = [disk(survey, report), failing_disk(report), archive(report), drill(survey, report)]
-            .into_iter()
-            .flatten();
+        let own = [
+            disk(survey, report),
+            failing_disk(report),
+            archive(report),
+            drill(survey, report),
+            missed_backup(report),
+        ]
+        .into_iter()
+        .flatten();
         found.extend(own.chain(certificates).map(|one| Finding { nodes: vec![report.node], ..one }));
         for limit in
             report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.used > 0)
@@ -208,6 +214,30 @@ fn unreadable_backup(node: NodeId, drill: &Drill) -> Option<Finding> {
         since: Some(drill.time),
         evidence: vec![error],
         ..finding(FindingKind::DrillFailed, Level::Degraded, summary, risk, next)
+    })
+}
+
+fn missed_backup(report: &NodeReport) -> Option<Finding> {
+    let MissedBackup { due, newest, error } = report.archive.as_ref()?.missed_backup.as_ref()?;
+    let late = duration(seconds_between(*due, report.time));
+    let summary = format!("the backup that was due {late} ago is missing");
+    let risk = "This loses no record. But the last consistent point to restore is getting older, and older backups expire.";
+    let next = person(
+        "Remove the cause, and the cluster catches up within 15 minutes. If a backup takes longer than \
+         `archive.backup_hours`, raise that or set `archive.backup_quick`.",
+    );
+    let attempt = error.as_ref().map_or_else(
+        || "the backup is still running".to_owned(),
+        |error| format!("the last attempt has failed: {error}"),
+    );
+    let newest = newest.as_ref().map_or_else(
+        || "the store has no scheduled backup".to_owned(),
+        |name| format!("the newest scheduled backup is {name}"),
+    );
+    Some(Finding {
+        since: Some(*due),
+        evidence: vec![attempt, newest],
+        ..finding(FindingKind::BackupMissed, Level::Degraded, summary, risk, next)
     })
 }
 

@@ -1,0 +1,131 @@
+//! Says up to which offset and time a restored partition is whole, and what the archive cannot know.
+//!
+//! The checkpoint of a group names the end of each log, so a restore knows which records are lost. That is worth nothing if
+//! the checkpoint is stale. So a restore of the newest state asks the coverage reports of the nodes, and is not complete if
+//! - nobody was archiving the group of a partition, or its newest checkpoint is gone,
+//! - no checkpoint has the partition.
+//!
+//! A backup needs no reports, because it has everything that was acknowledged before it began.
+//!
+//! Not here: how the nodes find the times in their reports (`tidelog_node::maintenance`).
+
+use serde::Serialize;
+use tidelog_archive::CurrentCheckpoint;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+
+use super::Until;
+use super::plan::SavedLog;
+use super::reading::Reading;
+use super::source::{Source, contents_of};
+
+/// How far a restored partition lacks nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Covered {
+    /// No record below this offset is lost.
+    pub offset: Offset,
+    /// No record is lost that was acknowledged before this time. `None` if the archive proves no time.
+    pub time_ms: Option<TimestampMs>,
+}
+
+/// What the archive knows about the time behind the last checkpoint of a log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tail {
+    /// The log had no further record before this time.
+    empty_until: Option<TimestampMs>,
+    /// Why it may have had records for long that the archive has no trace of.
+    doubt: Option<Doubt>,
+}
+
+/// Why the archived state of a group or a log is not its last one.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Doubt {
+    #[error(
+        "no node was archiving raft group {0}; its leader had no archive, could not reach it, or was down"
+    )]
+    NotArchived(GroupId),
+    #[error("the store has lost the newest checkpoint of raft group {0}")]
+    LostCheckpoint(GroupId),
+    #[error("no archived checkpoint has this partition")]
+    NoCheckpoint,
+}
+
+impl Source {
+    /// The tail of a log in the newest state. `is_live` says whether the catalogue has its channel.
+    pub(super) fn tail(&self, log: LogId, is_live: bool) -> Tail {
+        let is_open = !self.state.closed_ends.contains_key(&log);
+        let Some(group) = self.state.group_of(log).filter(|_| is_open) else { return Tail::default() };
+        let is_read = |current: &CurrentCheckpoint| {
+            self.read_at.get(&group).is_some_and(|read| *read >= (current.term, current.index))
+        };
+        let current = self.coverage.get(&group).and_then(|known| known.current).filter(is_read);
+        let is_unknown = is_live && !self.state.logs.contains_key(&log);
+        Tail {
+            empty_until: current.map(|current| current.time),
+            doubt: self.doubt(group).or(is_unknown.then_some(Doubt::NoCheckpoint)),
+        }
+    }
+
+    /// What a restore of everything lacks besides records.
+    pub(super) fn stale_groups(&self) -> Vec<String> {
+        let mut groups = self.state.catalogue.as_ref().map(Catalogue::groups_in_use).unwrap_or_default();
+        groups.insert(GroupId::META);
+        let describe = |group| {
+            self.doubt(group).map(|doubt| format!("the last changes of {}: {doubt}", contents_of(group)))
+        };
+        groups.into_iter().filter_map(describe).collect()
+    }
+
+    fn doubt(&self, group: GroupId) -> Option<Doubt> {
+        let known = self.coverage.get(&group)?;
+        if known.is_overdue() {
+            return Some(Doubt::NotArchived(group));
+        }
+        let reported = known.current.map(|current| (current.term, current.index));
+        (self.listed_at.get(&group).copied() < reported).then_some(Doubt::LostCheckpoint(group))
+    }
+}
+
+/// A log whose segments are read.
+pub(super) struct ReadLog<'a> {
+    pub(super) saved: &'a SavedLog,
+    pub(super) reading: &'a Reading,
+    pub(super) until: Option<Until>,
+    /// The end of the copy before the ends of its open transactions.
+    pub(super) end: Offset,
+    pub(super) first_lost: Option<Offset>,
+}
+
+impl ReadLog<'_> {
+    pub(super) fn covered(&self) -> Covered {
+        let offset = self.first_lost.unwrap_or(self.end);
+        let last_record = self.reading.appended_below(offset);
+        Covered { offset, time_ms: last_record.max(self.empty_until()) }
+    }
+
+    /// The time until which the log had no wanted record behind the copy.
+    fn empty_until(&self) -> Option<TimestampMs> {
+        if self.first_lost.is_some() || self.reading.is_other_history || self.saved.ends_at_known {
+            return None;
+        }
+        match self.until {
+            Some(Until::Time(time)) if self.has_reached_until() => Some(time),
+            Some(Until::Offset(_)) if self.has_reached_until() => None,
+            Some(_) | None => self.saved.tail.empty_until,
+        }
+    }
+
+    fn has_reached_until(&self) -> bool {
+        let is_reached = |until| match until {
+            Until::Time(time) => Some(time) <= self.saved.tail.empty_until,
+            Until::Offset(offset) => offset <= self.end,
+        };
+        self.reading.stopped_at.is_some() || self.until.is_some_and(is_reached)
+    }
+
+    /// The wanted records of which the archive may have no trace.
+    pub(super) fn unknown_records(&self) -> Option<String> {
+        let doubt = self.saved.tail.doubt.filter(|_| !self.has_reached_until())?;
+        Some(format!("any records from {} on: {doubt}", self.saved.end()))
+    }
+}

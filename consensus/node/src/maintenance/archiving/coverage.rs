@@ -1,0 +1,201 @@
+//! Tells a later restore up to which time the archive has each group, and which groups nobody has archived.
+//!
+//! Every node with an archive replaces its coverage report every [`REPORT_EVERY`]:
+//! - **As a leader** it notes its applied index. Once the store has a checkpoint with that index, the checkpoint was current
+//!   at that time.
+//! - **As a witness** it expects a report from the leader of each group, but only after [`PATIENCE_MS`] in which it has had a
+//!   majority, the time of the cluster and the store without a break. So a restart or an outage that stops all nodes makes no
+//!   group overdue.
+//!
+//! A node continues its stored report after a restart, so a group stays overdue until a leader archives it.
+//!
+//! Not here: the object (`tidelog-archive`), and copying checkpoints (`super`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use tidelog_archive::{Coverage, CurrentCheckpoint, GroupCoverage};
+use tidelog_engine::replica::EntryId;
+use tidelog_wire::ids::{GroupId, RaftIndex, TimestampMs};
+
+use super::uploading::Uploader;
+use crate::maintenance::scheduler::Scheduler;
+use crate::runtime::{Confirmation, ReplicaError};
+
+/// Time between two reports.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// A longer time between two reports is a break, in ms.
+const BREAK_MS: i64 = 25_000;
+/// How long a group may go without archiving, in ms. A leader needs up to 35 s for its next checkpoint, and 10 s for its
+/// report. The rest is for a failover.
+const PATIENCE_MS: i64 = 75_000;
+/// Applied indexes of one group that wait for their checkpoint.
+const WAITING_MAX: usize = 16;
+
+/// The store had the newest checkpoint of this node at a time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CopiedCheckpoint {
+    pub(super) at: EntryId,
+    pub(super) time: Option<TimestampMs>,
+}
+
+/// A group that this node leads.
+#[derive(Clone, Copy, Debug)]
+struct LedGroup {
+    applied: RaftIndex,
+    copied: Option<CopiedCheckpoint>,
+}
+
+/// The report of this node, and what the next one follows from.
+#[derive(Debug, Default)]
+struct Tracker {
+    report: Coverage,
+    /// When the store has last taken it.
+    stored_at: Option<TimestampMs>,
+    /// Since when this node has known each group in use, without a break.
+    watched_since: BTreeMap<GroupId, TimestampMs>,
+    /// The applied indexes of each led group with their times, the oldest first.
+    waiting: BTreeMap<GroupId, VecDeque<(RaftIndex, TimestampMs)>>,
+}
+
+impl Tracker {
+    /// Forgets the times of a clock that was ahead.
+    fn forget_future(&mut self, now: TimestampMs) {
+        let limit = Some(TimestampMs(now.get().saturating_add(BREAK_MS)));
+        self.report.retain(|_, known| known.archived.max(known.expected) <= limit);
+    }
+
+    fn lead(&mut self, led: &BTreeMap<GroupId, LedGroup>, now: TimestampMs) {
+        self.waiting.retain(|group, _| led.contains_key(group));
+        for (group, LedGroup { applied, copied }) in led {
+            let waiting = self.waiting.entry(*group).or_default();
+            if waiting.len() == WAITING_MAX || waiting.back().is_some_and(|(index, _)| index == applied) {
+                waiting.pop_back();
+            }
+            waiting.push_back((*applied, now));
+            let Some(CopiedCheckpoint { at, time }) = *copied else { continue };
+            let included = waiting.partition_point(|(index, _)| *index <= at.index);
+            let until = waiting.drain(..included).next_back().map(|(_, until)| until);
+            let current = until.map(|time| CurrentCheckpoint { time, term: at.term, index: at.index });
+            let found = GroupCoverage { current, archived: time.max(until), expected: None };
+            self.report.entry(*group).or_default().merge(found);
+        }
+    }
+
+    fn watch(&mut self, groups: &BTreeSet<GroupId>, now: TimestampMs) {
+        let passed = self.stored_at.map(|last| now.get().saturating_sub(last.get()));
+        let is_unbroken = passed.is_some_and(|passed| (0..=BREAK_MS).contains(&passed));
+        self.watched_since.retain(|group, _| is_unbroken && groups.contains(group));
+        let expected = TimestampMs(now.get().saturating_sub(PATIENCE_MS));
+        for group in groups {
+            if *self.watched_since.entry(*group).or_insert(now) <= expected {
+                self.report.entry(*group).or_default().expected = Some(expected);
+            }
+        }
+    }
+}
+
+/// The task and its memory.
+pub(super) struct Reporter {
+    scheduler: Scheduler,
+    uploader: Uploader,
+    /// `None` until the node has read its last report.
+    tracker: Option<Tracker>,
+}
+
+impl Reporter {
+    pub(super) const fn new(scheduler: Scheduler, uploader: Uploader) -> Self {
+        Self { scheduler, uploader, tracker: None }
+    }
+
+    pub(super) async fn run(mut self) {
+        loop {
+            self.uploader.node.executor().sleep(REPORT_EVERY).await;
+            if let Err(error) = self.report().await {
+                // The passes report a store that does not work.
+                tracing::debug!(%error, "cannot store the coverage report");
+            }
+        }
+    }
+
+    async fn report(&mut self) -> Result<(), ReplicaError> {
+        let node = &self.uploader.node;
+        let own = node.identity().node;
+        let tracker = if let Some(tracker) = &mut self.tracker {
+            tracker
+        } else {
+            let archive = self.uploader.archive.isolating();
+            let report = self.uploader.blocking(async move { Ok(archive.coverage_of(own).await?) }).await?;
+            self.tracker.insert(Tracker { report, ..Tracker::default() })
+        };
+        // A leader that is cut off may have a successor.
+        let Some(now) = node.cluster_time().filter(|_| node.confirmation() != Confirmation::Missing) else {
+            return Ok(());
+        };
+        let state = |group: &GroupId| {
+            let copied = self.uploader.archived.checkpoint(*group);
+            (*group, LedGroup { applied: node.applied(*group), copied })
+        };
+        let mut watched = BTreeSet::new();
+        if node.time_doubt().is_none() {
+            watched = node.catalogue().groups_in_use();
+            watched.insert(GroupId::META);
+        }
+        tracker.forget_future(now);
+        tracker.lead(&self.scheduler.led_logs().groups.keys().map(state).collect(), now);
+        tracker.watch(&watched, now);
+        let archive = self.uploader.archive.clone();
+        let report = tracker.report.clone();
+        self.uploader.blocking(async move { Ok(archive.store_coverage(own, &report).await?) }).await?;
+        tracker.stored_at = Some(now);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::Term;
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn at(seconds: i64) -> TimestampMs {
+        TimestampMs(seconds * 1000)
+    }
+
+    #[test]
+    fn a_checkpoint_is_current_until_the_last_time_at_which_it_had_all_entries() {
+        let mut tracker = Tracker::default();
+        let mut current = |seconds, applied, copied| {
+            let entry = EntryId { index: RaftIndex(copied), term: Term(1) };
+            let copied = Some(CopiedCheckpoint { at: entry, time: None });
+            tracker.lead(&[(GROUP, LedGroup { applied: RaftIndex(applied), copied })].into(), at(seconds));
+            tracker.report[&GROUP].current.map(|current| current.time)
+        };
+        assert_eq!(current(10, 5, 4), None);
+        assert_eq!(current(20, 7, 4), None);
+        assert_eq!(current(30, 9, 6), Some(at(10)));
+        assert_eq!(current(40, 9, 9), Some(at(40)));
+        assert_eq!(current(50, 9, 9), Some(at(50)), "an idle group");
+        assert_eq!(current(60, 10, 9), Some(at(50)));
+    }
+
+    #[test]
+    fn a_witness_expects_nothing_for_the_time_of_its_own_break() {
+        let mut tracker = Tracker::default();
+        let mut expected_after = |seconds: std::ops::RangeInclusive<i64>| {
+            for now in seconds.step_by(10).map(at) {
+                tracker.forget_future(now);
+                tracker.watch(&[GROUP].into(), now);
+                tracker.stored_at = Some(now);
+            }
+            tracker.report.get(&GROUP).and_then(|known| known.expected)
+        };
+        assert_eq!(expected_after(1000..=1070), None);
+        assert_eq!(expected_after(1080..=1100), Some(at(1025)));
+        assert_eq!(expected_after(2000..=2070), Some(at(1025)), "after an outage");
+        assert_eq!(expected_after(2080..=2080), Some(at(2005)));
+        assert_eq!(expected_after(500..=510), None, "the time was set back");
+    }
+}
