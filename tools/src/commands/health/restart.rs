@@ -40,7 +40,10 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
     let is_of_provider = finding.kind == FindingKind::OidcKeysStale;
     // Nodes disagree while their files change one after the other, and a restart gives a node its secret.
     let is_of_files = matches!(finding.kind, FindingKind::SettingsDiffer | FindingKind::SettingUnusable);
+    // A restart endangers no older backup, and the next leader catches up.
+    let is_of_schedule = finding.kind == FindingKind::BackupMissed;
     finding.level == Level::Healthy
+        || is_of_schedule
         || is_of_files
         || is_of_provider
         || is_behind
@@ -66,6 +69,7 @@ mod tests {
             (FindingKind::DiskFilling, None, DiskReport { free_bytes: Some(1 << 20), ..slow }, false),
             (FindingKind::DiskFilling, None, DiskReport { is_full: true, ..slow }, false),
             (FindingKind::ArchiveLagging, None, slow, true),
+            (FindingKind::BackupMissed, Some(TimestampMs(1)), slow, true),
             (FindingKind::ArchiveLagging, Some(TimestampMs(1)), slow, false),
             (FindingKind::MirrorBehind, None, slow, true),
             (FindingKind::UnderReplicated, None, slow, false),

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use super::archived_logs::ArchivedLogs;
 use super::backups::Backups;
+use super::coverage::Reporter;
 use super::uploading::Uploader;
 use super::{Archiving, mount_point};
 use crate::maintenance::scheduler::Scheduler;
@@ -95,6 +96,8 @@ impl Archives {
         mount_point::ask_cluster(&self.scheduler, &link.config).await;
         let Some(uploader) = Uploader::new(node.clone(), Arc::clone(&link), archived) else { return };
         link.set_archive(uploader.archive.clone());
+        let reporter = Reporter::new(self.scheduler.clone(), uploader.clone());
+        spawn_until_replaced(node, Arc::clone(&link), "coverage", Pace::OnDemand, reporter.run());
         // A task of their own, because one pass may take hours.
         spawn_until_replaced(
             node,
