@@ -289,7 +289,7 @@ impl World {
     pub(crate) fn add(&mut self, node: NodeId, disk: SimDisk, start: Start, ahead_ms: i64, release: u16) {
         let mut state = SimNode::new(node, disk, self.start_of(node, start));
         state.apply_version_max = release;
-        state.lacks_archive = self.shares_archive();
+        state.lacks_archive = matches!(state.start, Start::Join) && self.shares_archive();
         state.tick_micros = self.chance.between(22_500, 27_500);
         let removed = self.removed.remove(&node);
         state.sessions = self.nodes.get(&node).map(|before| before.sessions).or(removed).unwrap_or(0);

@@ -105,9 +105,8 @@ def test_unsafe_settings_are_refused(programs, tmp_path):
 
 
 def test_a_cluster_setting_changes_which_tokens_a_running_node_accepts(cluster):
-    key = Key("first")
-    start(cluster, key)
-    usual, other = key.token(), key.token(aud="other")
+    start(cluster, KEY)
+    usual, other = KEY.token(), KEY.token(aud="other")
     until("the change", lambda: cluster.succeeds("cluster", "config", "set", "oidc.audience=other"))
     assert [http(cluster, token).status for token in (usual, other)] == [401, 200]
     cluster.run("cluster", "config", "revert")
@@ -117,6 +116,6 @@ def test_a_cluster_setting_changes_which_tokens_a_running_node_accepts(cluster):
     assert http(cluster, usual).status == 401
     (cluster.folder / "keys.json").write_text('{"keys": []}')
     cluster.refuses("it gets no keys of the issuer", "cluster", "config", "revert")
-    key.publish(cluster)
+    KEY.publish(cluster)
     cluster.run("cluster", "config", "revert")
     Sasl(cluster.servers).log_in(usual)

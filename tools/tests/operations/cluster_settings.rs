@@ -84,7 +84,7 @@ fn an_administrator_sets_and_reverts_the_archive_and_mistakes_change_nothing() {
         ("archive.url=s3://key:sesame@logs", "set credentials in the environment"),
         ("archive.url=file:///nowhere/at/all", "E1602"),
         ("schemas.user=reader", "schemas.password_file"),
-        (&set_other, "E2802"),
+        (set_other.as_str(), "E2802"),
         ("archive.url=", "E2802"),
     ];
     for (mistake, reason) in mistakes {
@@ -95,11 +95,10 @@ fn an_administrator_sets_and_reverts_the_archive_and_mistakes_change_nothing() {
     assert!(client(&cluster, "app").refused(1, &config(&["set", "archive.drill_hours=1"])).contains("E2800"));
     assert_eq!(cluster.json(&SHOW), before);
 
-    let events = cluster.json(&["events"]);
-    let is_change =
-        |event: &&Value| event["text"].as_str().unwrap().starts_with("changed the cluster settings");
-    let actors: Vec<_> =
-        events["events"].as_array().unwrap().iter().filter(is_change).map(|event| &event["actor"]).collect();
+    let page = cluster.json(&["events", "--kind", "member"]);
+    let is_change = |event: &&Value| event["text"].to_string().contains("changed the cluster settings");
+    let changes = page["events"].as_array().unwrap().iter().filter(is_change);
+    let actors: Vec<_> = changes.map(|event| event["actor"].clone()).collect();
     assert_eq!(actors, ["client:client"; 3]);
 
     cluster.down();

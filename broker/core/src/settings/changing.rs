@@ -139,7 +139,7 @@ impl Settings<'_> {
                 match answer {
                     Ok(Some(trial)) => passed.push(trial),
                     Ok(None) => {
-                        awaited = Some(format!("node {node} has not finished in {} s", TRIAL_MAX.as_secs()))
+                        awaited = Some(format!("node {node} has not finished in {} s", TRIAL_MAX.as_secs()));
                     }
                     Err(reply) if reply.retry == Retry::Never => return Err(BrokerError::Forwarded(reply)),
                     Err(reply) => silent = Some(format!("node {node} does not answer ({})", reply.message)),

@@ -49,12 +49,16 @@ impl Progress {
             Self::Running(task) => match task.try_recv() {
                 Ok(result) => result,
                 Err(TryRecvError::Empty) => return Ok(None),
-                Err(TryRecvError::Closed) => Err(Refusal::Incomplete { reason: "a node stops".to_owned() }),
+                Err(TryRecvError::Closed) => Err(stopped()),
             },
         };
         *self = Self::Ended(result.clone());
         result.map(Some)
     }
+}
+
+fn stopped() -> Refusal {
+    Refusal::Incomplete { reason: "a node stops".to_owned() }
 }
 
 impl Shared {
@@ -77,7 +81,13 @@ impl Shared {
         let trial = last.get_or_insert_with(|| {
             let (shared, over) = (Arc::clone(self), settings.over_file(&local.file(), values));
             let sections = Section::changed(settings.set(), values);
-            let task = async move { shared.try_sections(&handle, local.as_ref(), &sections, &over).await };
+            let task = async move {
+                tokio::select! {
+                    biased;
+                    () = shared.own.stopped() => Err(stopped()),
+                    tried = shared.try_sections(&handle, local.as_ref(), &sections, &over) => tried,
+                }
+            };
             Trial {
                 token,
                 asked_at: Duration::ZERO,

@@ -295,7 +295,7 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
     let served = Served::start(
         broker,
         "127.0.0.1",
-        AdminSettings { archive_url: tidelog_server::Current::new(Some(url)), ..AdminSettings::default() },
+        AdminSettings { archive_url: Current::new(Some(url)), ..AdminSettings::default() },
     );
     let listed = served.client().read("/v1/backups").await;
     let listed = listed["backups"].as_array().unwrap().iter();

@@ -12,7 +12,8 @@ use tidelog_state::cluster::settings::{Values, section_of};
 use tidelog_wire::codes::Coded;
 use tidelog_wire::suggest::nearest;
 
-use super::{ConfigError, Configuration, KEYS, Origin};
+use super::keys::KEYS;
+use super::{ConfigError, Configuration, Origin};
 
 /// Each key with the file of a secret, and the key with the address that gets this secret.
 const SECRETS: [(&str, &str); 2] =

@@ -4,6 +4,7 @@
 //!
 //! Not here: when that happens (`tidelog-broker`), and the rules for the values (`crate::config`).
 
+use std::fmt::Display;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
@@ -139,7 +140,6 @@ impl LocalSettings for Services {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-pub(super) fn text(error: impl ToString) -> String {
+pub(super) fn text(error: impl Display) -> String {
     error.to_string()
 }

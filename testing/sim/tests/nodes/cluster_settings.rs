@@ -60,7 +60,7 @@ fn the_archive_moves_only_to_a_store_that_has_the_old_records() {
         cluster.expect_refusal("unreachable", "E2801").await;
         cluster.expect_refusal("", "E2802").await;
         cluster.expect_refusal(SECOND, "E2802").await;
-        cluster.copy_objects(|name| name.contains("manifest")).await;
+        cluster.copy_objects(|name| name.ends_with(".json")).await;
         cluster.expect_refusal(SECOND, "E2802").await;
 
         cluster.copy_objects(|_| true).await;
