@@ -41,6 +41,9 @@ pub const DENIALS_VERSION: u16 = 2;
 /// The apply version that introduced the audit log, and the addresses of clients in entries.
 pub const AUDIT_VERSION: u16 = 3;
 
+/// From this apply version on, each node with an archive writes coverage reports.
+pub const COVERAGE_VERSION: u16 = 3;
+
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
 

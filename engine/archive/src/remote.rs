@@ -113,6 +113,12 @@ pub async fn probe_objects(objects: &dyn Objects, url: &str, random: u64) -> Res
     if is_listed().await? { Err(wrong("it lists an object that it has deleted")) } else { Ok(()) }
 }
 
+/// The name of the object by which one node shows the others that they reach the same store. `token` is a random number.
+#[must_use]
+pub fn shared_probe(token: u64) -> String {
+    format!("{PROBES}{token:016x}")
+}
+
 /// The objects below the directory `root` on any storage. The directory must exist.
 pub fn in_directory(storage: Arc<dyn Storage>, root: PathBuf) -> Arc<dyn Objects> {
     Arc::new(Directory::new(storage, root))

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::protocol::{
-    Answer, ChangePreview, ChannelReaders, ChannelUsage, ClusterConfig, ConnectionFilter, ConnectionList, EventPage,
-    EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, ProposedChange, QueueUsage,
-    Request, Retry, typed,
+    Answer, ChangePreview, ChannelReaders, ChannelUsage, ClusterConfig, ConnectionFilter, ConnectionList,
+    EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, ProposedChange,
+    QueueUsage, Request, Retry, typed,
 };
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tokio::task::JoinSet;

@@ -144,8 +144,9 @@ fn add_changes(flags: &Events, page: &mut EventPage, last: u64, mut changes: Vec
         |change: &Event| page.events.binary_search_by_key(&change.number, |event| event.number).is_ok();
     changes.retain(|change| change.number <= last && flags.shows(change) && !is_listed(change));
     // A failover may have repeated a record, and a change of many channels has several.
-    changes.sort_by_key(|change| change.number);
-    changes.dedup_by_key(|change| change.number);
+    // After an unsafe recovery, two events can have one number.
+    changes.sort_by_key(|change| (change.number, change.time));
+    changes.dedup_by_key(|change| (change.number, change.time));
     page.dropped = page.dropped.saturating_sub(wide(changes.len()));
     page.events.extend(changes);
     page.events.sort_by_key(|event| event.number);

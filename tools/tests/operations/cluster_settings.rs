@@ -129,3 +129,33 @@ fn an_added_node_with_other_administrators_and_without_a_secret_is_reported() {
     let refused = cluster.refused(1, &config(&["set", "schemas.registry=http://127.0.0.1:2"]));
     assert!(refused.contains("E2812") || refused.contains("schemas.password_file"), "{refused}");
 }
+
+/// Regression: each node read only its own probe back. So three local directories passed for one archive.
+#[test]
+fn a_directory_that_the_nodes_do_not_share_is_refused() {
+    let (_store, url) = store();
+    let cluster = Cluster::of(3);
+    change(&cluster, &["set", &format!("archive.url={url}")]);
+
+    // Each node runs in a folder of its own.
+    cluster.wait_for(&config(&["set", "archive.url=file:///proc/self/cwd"]), "the refusal", |shown| {
+        shown["error"].to_string().contains("mount the same file system")
+    });
+}
+
+/// Regression: all reports ended together, so the restore was "verified" without the later records.
+#[test]
+fn a_restore_from_an_archive_that_the_cluster_has_left_does_not_succeed() {
+    let (_store, url) = store();
+    let cluster = Cluster::configured(1, &format!("[archive]\nurl = {url:?}\n"));
+    cluster.create("flights", &[]);
+    cluster.send("flights", &flights());
+    cluster.wait_for(&["backup"], "a backup", |backup| backup["error"].is_null());
+
+    change(&cluster, &["set", "archive.url="]);
+
+    let new = Cluster::of(1);
+    new.wait_for(&["restore", "--from", &url], "a doubt", |restored| {
+        restored.to_string().contains("was archiving")
+    });
+}

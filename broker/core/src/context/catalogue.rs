@@ -122,7 +122,9 @@ impl Context {
 
     /// The name of the client in events. `None` for the node itself.
     pub(crate) fn actor(&self) -> Option<String> {
-        self.principal.as_ref().map(ToString::to_string)
+        // The holder of a node's certificate is a client without a principal.
+        let of_node = || self.certificate.map(|_| "client:node".to_owned());
+        self.principal.as_ref().map(ToString::to_string).or_else(of_node)
     }
 
     /// Notes an event that the client has caused.

@@ -107,10 +107,8 @@ impl WorkQueues<'_> {
             .into_iter()
             .collect::<Result<(), _>>()?;
         self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
-        self.context.note_event(
-            EventKind::Group,
-            format!("subscribed share group {} to channel {}", quoted(group), quoted(channel)),
-        );
+        let text = format!("subscribed share group {} to channel {}", quoted(group), quoted(channel));
+        self.context.record_event(EventKind::Group, text).await;
         Ok(())
     }
 

@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
+use tidelog_archive::Objects;
+use tidelog_archive::remote::shared_probe;
 use tidelog_messages::protocol::{ClusterConfig, ErrorReply, PassedTrial, Retry, typed};
 use tidelog_state::cluster::settings::{SettingsChange, Values, fit_into_entry, section_of};
 use tidelog_state::command::MetaCommand;
@@ -20,6 +23,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::error::Refusal;
+use super::trial::is_new_directory;
 use super::{PAUSE, Section, Settings, members};
 use crate::error::BrokerError;
 
@@ -106,7 +110,13 @@ impl Settings<'_> {
         token: u64,
         values: Values,
     ) -> Result<(), BrokerError> {
-        let passed = self.try_on_all_nodes(catalogue, token, &values).await?;
+        let store = self.store_shared_probe(catalogue, token, &values).await?;
+        let passed = self.try_on_all_nodes(catalogue, token, &values).await;
+        if let Some(store) = store {
+            // A probe that stays does no harm.
+            drop(self.context.effects().timeout(SILENCE_MAX, store.delete(&shared_probe(token))).await);
+        }
+        let passed = passed?;
         if passed.iter().any(|trial| trial.leaves_archive) {
             check_all_groups(&self.context.open()?.catalogue(), &passed)?;
         }
@@ -119,6 +129,26 @@ impl Settings<'_> {
             Err(error) if error.reply().retry == Retry::MayHaveCommitted => Err(error),
             Err(error) => Err(as_incomplete(error)),
         }
+    }
+
+    /// Stores the object that each node must find in a new directory. Returns its store.
+    async fn store_shared_probe(
+        self,
+        catalogue: &Catalogue,
+        token: u64,
+        values: &Values,
+    ) -> Result<Option<Arc<dyn Objects>>, BrokerError> {
+        let settings = catalogue.cluster_settings();
+        if !is_new_directory(settings.set(), values) {
+            return Ok(None);
+        }
+        let local = self.shared.local()?;
+        let opened = local.open_store(&settings.over_file(&local.file(), values));
+        let Some(store) = opened.map_err(|reason| self.shared.unusable(reason))? else { return Ok(None) };
+        let name = shared_probe(token);
+        let storing = async { store.put(&name, Bytes::new()).await.map_err(|error| error.to_string()) };
+        self.shared.within_time(Section::Archive, storing).await?;
+        Ok(Some(store))
     }
 
     /// Each round asks all members, also those that have passed. That tells them that the trial goes on.

@@ -7,13 +7,15 @@
 //! | each | the values agree with the node's file, and no secret would go to an address that the file does not allow |
 //! | OIDC, registry | the service answers |
 //! | archive, if its URL changes | the node can store, read, list and delete an object. The store has the old records of the logs that the node leads |
+//! | archive in a new directory | the node also finds the object that the coordinator has stored there. Otherwise each node might have its own |
 //!
 //! A store may take longer than a request between nodes. So the trial is a task, and each request returns how far it is.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::remote::probe_objects;
+use tidelog_archive::Objects;
+use tidelog_archive::remote::{probe_objects, shared_probe};
 use tidelog_messages::protocol::{PassedTrial, UsedSetting};
 use tidelog_node::runtime::{NodeHandle, UnfitArchive};
 use tidelog_state::cluster::settings::Values;
@@ -57,6 +59,21 @@ impl Progress {
     }
 }
 
+/// Whether `after` moves the archive to a directory.
+pub(super) fn is_new_directory(before: &Values, after: &Values) -> bool {
+    let url = after.get(ARCHIVE_URL);
+    url.is_some_and(|url| url.starts_with("file:")) && url != before.get(ARCHIVE_URL)
+}
+
+async fn find_probe(store: &dyn Objects, url: &str, name: &str) -> Result<(), String> {
+    match store.get(name, 0).await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(format!(
+            "it does not find a file that another node has stored in {url}; mount the same file system on all nodes ({error})"
+        )),
+    }
+}
+
 fn stopped() -> Refusal {
     Refusal::Incomplete { reason: "a node stops".to_owned() }
 }
@@ -81,11 +98,12 @@ impl Shared {
         let trial = last.get_or_insert_with(|| {
             let (shared, over) = (Arc::clone(self), settings.over_file(&local.file(), values));
             let sections = Section::changed(settings.set(), values);
+            let probe = is_new_directory(settings.set(), values).then(|| shared_probe(token));
             let task = async move {
                 tokio::select! {
                     biased;
                     () = shared.own.stopped() => Err(stopped()),
-                    tried = shared.try_sections(&handle, local.as_ref(), &sections, &over) => tried,
+                    tried = shared.try_sections(&handle, local.as_ref(), &sections, &over, probe.as_deref()) => tried,
                 }
             };
             Trial {
@@ -114,12 +132,13 @@ impl Shared {
         local: &dyn LocalSettings,
         sections: &[Section],
         over: &Values,
+        shared_probe: Option<&str>,
     ) -> Result<PassedTrial, Refusal> {
         let mut passed = PassedTrial::default();
         for section in sections.iter().copied() {
             let values = local.resolve(section, over).map_err(|reason| self.unusable(reason))?;
             if section == Section::Archive {
-                passed = self.try_archive(handle, local, &values, over).await?;
+                passed = self.try_archive(handle, local, &values, over, shared_probe).await?;
             } else if !self.applied.lock().has(section, &values) {
                 self.within_time(section, local.try_service(section, over)).await?;
             }
@@ -133,6 +152,7 @@ impl Shared {
         local: &dyn LocalSettings,
         values: &[UsedSetting],
         over: &Values,
+        shared_probe: Option<&str>,
     ) -> Result<PassedTrial, Refusal> {
         let url = values.iter().find(|used| used.key == ARCHIVE_URL).map_or("", |used| used.value.as_str());
         let present = handle.archive_url().unwrap_or_default();
@@ -147,6 +167,9 @@ impl Shared {
             let probe =
                 async { probe_objects(store.as_ref(), url, random).await.map_err(|error| error.to_string()) };
             self.within_time(Section::Archive, probe).await?;
+            if let Some(name) = shared_probe {
+                self.within_time(Section::Archive, find_probe(store.as_ref(), url, name)).await?;
+            }
         }
         match handle.check_next_archive(store, &checked).await {
             Ok(()) => Ok(PassedTrial { leaves_archive: !present.is_empty(), checked }),
@@ -157,7 +180,7 @@ impl Shared {
         }
     }
 
-    async fn within_time(
+    pub(super) async fn within_time(
         &self,
         section: Section,
         tried: impl Future<Output = Result<(), String>>,

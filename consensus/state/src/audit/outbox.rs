@@ -45,6 +45,11 @@ impl Outbox {
         Self { generation, last: 0, changes: PersistentMap::default() }
     }
 
+    /// Leaves out `count` sequence numbers, which a lost catalogue may have given to other changes.
+    pub(crate) const fn skip(&mut self, count: u64) {
+        self.last = self.last.saturating_add(count);
+    }
+
     pub(crate) fn push(&mut self, event: Event, address: Option<String>) {
         let Some(sequence) = self.last.checked_add(1) else { return };
         self.last = sequence;

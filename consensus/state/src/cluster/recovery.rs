@@ -65,6 +65,7 @@ impl Catalogue {
         self.next_generation = Generation(jumped(generation.get()));
         self.next_producer = ProducerId(self.next_producer.get().saturating_add(JUMP.into()));
         self.next_group = GroupId(jumped(self.next_group.get()));
+        self.audit.iter_mut().for_each(|outbox| outbox.skip(JUMP.into()));
         let mut next = jumped(self.next_replica.get());
         let mut replicas = BTreeMap::new();
         let died: BTreeSet<GroupId> =

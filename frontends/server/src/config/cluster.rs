@@ -35,6 +35,11 @@ pub(crate) enum SettingError {
          the address to `secrets.addresses` there, and restart the node"
     )]
     Secret { key: &'static str, secret: &'static str, address: String },
+    #[error(
+        "E2813 `{key}` names another issuer than the file of this node, but `{keys}` of the file would still give the keys: set \
+         or empty `jwks_url` in the same change, or remove `jwks_file` from the file"
+    )]
+    KeysOfOtherIssuer { key: String, keys: String },
     #[error(transparent)]
     Config(Box<ConfigError>),
 }
@@ -104,12 +109,31 @@ impl Configuration {
             let of_issuer = KEYS.iter().filter(|key| section_of(key.name) == section.name());
             keys.extend(of_issuer.map(|key| (key.name.to_owned(), key.default.to_owned())));
         }
-        for (withdrawn, _) in over.iter().filter(|(key, value)| key.ends_with(".issuer") && value.is_empty()) {
+        for (withdrawn, _) in over.iter().filter(|(key, value)| key.ends_with(".issuer") && value.is_empty())
+        {
             keys.extend(oidc::needing_issuer(withdrawn).map(|key| (key, String::new())));
         }
         let overlaid = Self::with_keys(Some(self), &keys).map_err(of_cluster)?;
         self.check_secrets(&overlaid)?;
+        self.check_keys_of_issuers(&overlaid, over)?;
         Ok(overlaid)
+    }
+
+    /// The keys of the file's issuer must not sign the tokens of its successor.
+    fn check_keys_of_issuers(&self, overlaid: &Self, over: &Values) -> Result<(), SettingError> {
+        let of_file = self.settings.issuers();
+        for issuer in overlaid.settings.issuers() {
+            if !of_file.iter().any(|old| old.name == issuer.name && old.iss != issuer.iss) {
+                continue;
+            }
+            let keys =
+                if issuer.jwks_file.is_some() { issuer.key("jwks_file") } else { issuer.key("jwks_url") };
+            let has_keys = issuer.jwks_file.is_some() || issuer.jwks_url.is_some();
+            if has_keys && !over.contains_key(&keys) {
+                return Err(SettingError::KeysOfOtherIssuer { key: issuer.key("issuer"), keys });
+            }
+        }
+        Ok(())
     }
 
     fn check_secrets(&self, overlaid: &Self) -> Result<(), SettingError> {
@@ -193,12 +217,26 @@ mod tests {
 
     #[test]
     fn the_cluster_adds_and_withdraws_a_further_issuer() {
-        let pods = [("oidc.issuers.pods.issuer", "https://pods.example"), ("oidc.issuers.pods.audience", "tidelog")];
-        let issuers = |file: &Configuration, over| file.overlaid(Section::Oidc, &values(over)).unwrap().settings.issuers();
+        let pods =
+            [("oidc.issuers.pods.issuer", "https://pods.example"), ("oidc.issuers.pods.audience", "tidelog")];
+        let issuers = |file: &Configuration, over| {
+            file.overlaid(Section::Oidc, &values(over)).unwrap().settings.issuers()
+        };
         assert_eq!(issuers(&with_console(&[]), &pods).len(), 2);
         assert_eq!(file(&pods).shared_values(), values(&pods));
 
         assert_eq!(issuers(&with_console(&pods), &[("oidc.issuers.pods.issuer", "")]).len(), 1);
+    }
+
+    /// Regression: the old provider could sign tokens of the new one.
+    #[test]
+    fn a_new_issuer_does_not_inherit_the_keys_of_the_old_one() {
+        let old =
+            with_console(&[("oidc.jwks_url", "https://old.example/keys"), ("oidc.console.secret_file", "")]);
+        let new = ("oidc.issuer", "https://new.example");
+        let refused = old.overlaid(Section::Oidc, &values(&[new]));
+        assert!(matches!(refused, Err(SettingError::KeysOfOtherIssuer { .. })));
+        old.overlaid(Section::Oidc, &values(&[new, ("oidc.jwks_url", "")])).unwrap();
     }
 
     #[test]

@@ -195,6 +195,11 @@ impl Settings {
         self.issuer_tables().filter(|issuer| !issuer.iss.is_empty()).collect()
     }
 
+    /// The issuers, and the further tables without effect. A withdrawn issuer keeps its names, because rules may still have them.
+    pub(crate) fn owners_of_names(&self) -> Vec<Issuer> {
+        self.issuer_tables().filter(|issuer| issuer.name.is_some() || !issuer.iss.is_empty()).collect()
+    }
+
     fn issuer_tables(&self) -> impl Iterator<Item = Issuer> {
         std::iter::once(Issuer::first(self)).chain(self.oidc_issuers.values().cloned())
     }

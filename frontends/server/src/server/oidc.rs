@@ -44,10 +44,14 @@ pub(super) fn attach(broker: &Broker, settings: &Settings) -> Result<Oidc, Serve
     Ok(oidc)
 }
 
-/// Fetches the keys of each issuer once, and stores nothing.
-pub(super) async fn try_issuers(settings: &Settings) -> Result<(), String> {
+/// Fetches the keys of each issuer once, and stores nothing. It skips those that are `in_use`, so that the outage of one issuer
+/// does not prevent the withdrawal of another.
+pub(super) async fn try_issuers(settings: &Settings, in_use: &[Issuer]) -> Result<(), String> {
     let oidc = Oidc::build(settings, None).map_err(text)?;
-    let results = join_all(oidc.issuers.0.iter().map(|provider| try_provider(provider))).await;
+    let all = settings.issuers().into_iter().zip(&oidc.issuers.0);
+    let changed = all.filter(|(issuer, _)| !in_use.contains(issuer));
+    let trials: Vec<_> = changed.map(|(_, provider)| try_provider(provider)).collect();
+    let results = join_all(trials).await;
     results.into_iter().collect()
 }
 
@@ -65,9 +69,9 @@ async fn try_provider(provider: &Provider) -> Result<(), String> {
 impl Oidc {
     /// Builds the verifier of all issuers, and the login of the console. It only reads files. `folder` stores their keys.
     fn build(settings: &Settings, folder: Option<&Path>) -> Result<Self, ServerError> {
-        let all = settings.issuers();
+        let all = settings.owners_of_names();
         let mut oidc = Self::default();
-        for issuer in &all {
+        for issuer in &settings.issuers() {
             let environment = NodeEnvironment::new(issuer, settings, folder)?;
             let stored = environment.stored.as_ref().and_then(|path| read_text(&OsStorage, path).ok());
             let provider =

@@ -19,7 +19,7 @@ use super::error::ServerError;
 use super::master_keys::Loader;
 use super::oidc::{self, Oidc};
 use crate::Current;
-use crate::config::{Configuration, Settings, cluster};
+use crate::config::{Configuration, Issuer, Settings, cluster};
 
 /// The services of one node.
 #[derive(Debug)]
@@ -28,6 +28,7 @@ pub(super) struct Services {
     broker: Weak<Broker>,
     pub(super) archive_url: Current<String>,
     pub(super) sign_on: Current<Arc<tidelog_oidc::Console>>,
+    issuers: Current<Vec<Issuer>>,
     /// The task that refreshes the keys of the provider.
     refreshing: Current<AbortHandle>,
 }
@@ -46,6 +47,7 @@ impl Services {
             broker: Arc::downgrade(broker),
             archive_url: Current::new(file.settings.archive_url.clone()),
             sign_on: Current::new(oidc.console.clone()),
+            issuers: Current::new(Some(file.settings.issuers())),
             refreshing: Current::default(),
         };
         Ok((Arc::new(services), oidc))
@@ -101,7 +103,11 @@ impl LocalSettings for Services {
             if section == Section::Schemas {
                 return super::schemas::try_registry(&settings).await;
             }
-            if section == Section::Oidc { oidc::try_issuers(&settings).await } else { Ok(()) }
+            if section == Section::Oidc {
+                oidc::try_issuers(&settings, &self.issuers.get().unwrap_or_default()).await
+            } else {
+                Ok(())
+            }
         })
     }
 
@@ -118,7 +124,10 @@ impl LocalSettings for Services {
         let Some(broker) = self.broker.upgrade() else { return Ok(()) };
         match section {
             Section::Archive => drop(self.archive_url.replace(settings.archive_url)),
-            Section::Oidc => self.use_provider(&broker, oidc::attach(&broker, &settings).map_err(text)?),
+            Section::Oidc => {
+                self.use_provider(&broker, oidc::attach(&broker, &settings).map_err(text)?);
+                self.issuers.replace(Some(settings.issuers()));
+            }
             Section::Schemas => {
                 #[cfg(feature = "schemas")]
                 super::schemas::attach(&broker, &settings).map_err(text)?;
@@ -133,6 +142,7 @@ impl LocalSettings for Services {
             Section::Archive => drop(self.archive_url.replace(None)),
             Section::Oidc => {
                 broker.access().attach_tokens(None);
+                self.issuers.replace(None);
                 self.use_provider(&broker, Oidc::default());
             }
             Section::Schemas => broker.records().decode_with(None),

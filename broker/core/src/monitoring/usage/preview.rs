@@ -31,6 +31,10 @@ impl Monitoring<'_> {
     /// Collects the losses from all nodes. Only counts the channels that the client may not see.
     pub(super) async fn preview(self, change: ProposedChange) -> Result<ChangePreview, BrokerError> {
         self.channels().check_change(&change).await?;
+        // An old catalogue may lack a channel, or have its earlier limits.
+        if !self.context.catch_up_catalogue().await {
+            return Err(not_ready!("the catalogue of this node"));
+        }
         let catalogue = self.context.open()?.catalogue();
         let all = affected(&catalogue, &change)?;
         if all.is_empty() {

@@ -7,20 +7,23 @@
 //!   majority, the time of the cluster and the store without a break. So a restart or an outage that stops all nodes makes no
 //!   group overdue.
 //!
-//! A node continues its stored report after a restart, so a group stays overdue until a leader archives it.
+//! A node continues its stored report after a restart, so a group stays overdue until a leader archives it. A node that leaves
+//! its archive makes all groups overdue there.
 //!
 //! Not here: the object (`tidelog-archive`), and copying checkpoints (`super`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{Coverage, CurrentCheckpoint, GroupCoverage};
 use tidelog_engine::replica::EntryId;
+use tidelog_state::versions::COVERAGE_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, TimestampMs};
 
 use super::uploading::Uploader;
 use crate::maintenance::scheduler::Scheduler;
-use crate::runtime::{Confirmation, ReplicaError};
+use crate::runtime::{ArchiveLink, Confirmation, ReplicaError};
 
 /// Time between two reports.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -29,6 +32,8 @@ const BREAK_MS: i64 = 25_000;
 /// How long a group may go without archiving, in ms. A leader needs up to 35 s for its next checkpoint, and 10 s for its
 /// report. The rest is for a failover.
 const PATIENCE_MS: i64 = 75_000;
+/// All nodes apply a change of the archive within this time, in ms.
+const DEPARTURE_MS: i64 = 5_000;
 /// Applied indexes of one group that wait for their checkpoint.
 const WAITING_MAX: usize = 16;
 
@@ -108,7 +113,42 @@ impl Reporter {
         Self { scheduler, uploader, tracker: None }
     }
 
-    pub(super) async fn run(mut self) {
+    /// Reports until the node gives `link` up.
+    pub(super) async fn run(mut self, link: Arc<ArchiveLink>) {
+        let node = self.uploader.node.clone();
+        tokio::select! {
+            biased;
+            () = node.archive_replaced(&link) => {}
+            () = self.keep_reporting() => {}
+        }
+        if node.archive_url().is_none_or(|url| url != link.config.url)
+            && let Err(error) = self.report_departure().await
+        {
+            tracing::debug!(%error, "cannot store the last coverage report");
+        }
+    }
+
+    /// All nodes leave an archive together, so no witness would be left to miss their reports.
+    async fn report_departure(&self) -> Result<(), ReplicaError> {
+        let node = &self.uploader.node;
+        let own = node.identity().node;
+        let Some(now) = node.cluster_time() else { return Ok(()) };
+        let mut groups = node.catalogue().groups_in_use();
+        groups.insert(GroupId::META);
+        let archive = self.uploader.archive.isolating();
+        let storing = async move {
+            let mut report = archive.coverage_of(own).await?;
+            for group in groups {
+                // Later than the last report of a node that leaves a moment after this one.
+                report.entry(group).or_default().expected =
+                    Some(TimestampMs(now.get().saturating_add(DEPARTURE_MS)));
+            }
+            Ok(archive.store_coverage(own, &report).await?)
+        };
+        self.uploader.blocking(storing).await
+    }
+
+    async fn keep_reporting(&mut self) {
         loop {
             self.uploader.node.executor().sleep(REPORT_EVERY).await;
             if let Err(error) = self.report().await {
@@ -137,7 +177,8 @@ impl Reporter {
             (*group, LedGroup { applied: node.applied(*group), copied })
         };
         let mut watched = BTreeSet::new();
-        if node.time_doubt().is_none() {
+        // A leader of an older release archives, but writes no report.
+        if node.time_doubt().is_none() && node.readers().apply_version(GroupId::META) >= COVERAGE_VERSION {
             watched = node.catalogue().groups_in_use();
             watched.insert(GroupId::META);
         }

@@ -97,7 +97,7 @@ impl Archives {
         let Some(uploader) = Uploader::new(node.clone(), Arc::clone(&link), archived) else { return };
         link.set_archive(uploader.archive.clone());
         let reporter = Reporter::new(self.scheduler.clone(), uploader.clone());
-        spawn_until_replaced(node, Arc::clone(&link), "coverage", Pace::OnDemand, reporter.run());
+        node.spawn("coverage", Pace::OnDemand, Box::pin(reporter.run(Arc::clone(&link))));
         // A task of their own, because one pass may take hours.
         spawn_until_replaced(
             node,
