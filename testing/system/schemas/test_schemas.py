@@ -179,7 +179,9 @@ def test_a_cluster_setting_moves_the_registry_only_where_the_file_allows_the_pas
     allowed, stranger, password = cluster.own(StandIn()), cluster.own(StandIn()), cluster.folder / "password"
     allowed.login = "reader:sesame"
     password.write_text("sesame\n")
-    cluster.start_alone(schemas_user="reader", schemas_password_file=password, secrets_addresses=allowed.url)
+    cluster.start_alone(
+        kafka_listen="127.0.0.1:0", schemas_user="reader", schemas_password_file=password, secrets_addresses=allowed.url
+    )
     fill(cluster, "users", [bytes.fromhex(RECORDS["avro-plain"]["value_hex"])])
     change = ["cluster", "config", "set"]
 

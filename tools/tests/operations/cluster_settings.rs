@@ -44,7 +44,7 @@ fn an_added_node_archives_like_the_others_and_a_restore_takes_no_address_over() 
     cluster.add_node();
     cluster.add_node();
     cluster.wait_for(&SHOW, "the added nodes have the archive", |shown| {
-        rows(shown, "archive.url") == [(url.as_str(), "file", 1), (url.as_str(), "other files", 2)]
+        rows(shown, "archive.url") == [(url.as_str(), "file", 1), (url.as_str(), "other_files", 2)]
     });
     cluster.create("flights", &[]);
     cluster.send("flights", &records);
