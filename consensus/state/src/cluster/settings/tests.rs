@@ -24,7 +24,7 @@ fn give_directory(catalogue: &mut Catalogue, node: u64, directory: u128) {
 
 fn change(catalogue: &mut Catalogue, change: SettingsChange) -> Outcome {
     let actor = Some("user:ada".to_owned());
-    let cause = Cause { node: NodeId(0), time: TimestampMs(1), actor, reason: None };
+    let cause = Cause { node: NodeId(0), time: TimestampMs(1), actor, reason: None, address: None };
     catalogue.apply(MetaCommand::ChangeSettings(change).caused_by(cause))
 }
 
