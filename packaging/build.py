@@ -25,6 +25,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGING = ROOT / "packaging"
 DEBIAN_BYTES_MAX = 20_000_000
+IMAGE_USER = 65532
 # Each program, and the folder of its crate.
 PROGRAMS = {"tidelog": "tools", "tidelogd": "frontends/tidelogd"}
 COMPLETIONS = {
@@ -122,15 +123,25 @@ def debian(cargo_deb, stage, out, version, environment):
     return package
 
 
-def tar(stage, out, version, time):
+def stage_image(stage):
+    """Adds all that the Containerfile needs besides `bin/` and `share/`."""
     for source, place in [
-        ("tidelog.service", "lib/systemd/system/tidelog.service"),
-        ("tidelog.sysusers", "lib/sysusers.d/tidelog.conf"),
         ("container.toml", "container/config.toml"),
         ("Containerfile", "Containerfile"),
+        ("compose.yaml", "compose.yaml"),
     ]:
         write(stage / place, (PACKAGING / source).read_bytes())
-    (stage / "container/state/tidelog").mkdir(parents=True)
+    state = tarfile.TarInfo("tidelog")
+    state.type, state.mode = tarfile.DIRTYPE, 0o1777
+    state.uid = state.gid = IMAGE_USER
+    with tarfile.open(stage / "container/state", "w") as archive:
+        archive.addfile(state)
+
+
+def tar(stage, out, version, time):
+    write(stage / "lib/systemd/system/tidelog.service", (PACKAGING / "tidelog.service").read_bytes())
+    write(stage / "lib/sysusers.d/tidelog.conf", (PACKAGING / "tidelog.sysusers").read_bytes())
+    stage_image(stage)
     write(stage / "share/doc/tidelog/LICENSE-APACHE", (ROOT / "LICENSE-APACHE").read_bytes())
 
     def neutral(entry):

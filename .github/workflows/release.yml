@@ -30,6 +30,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # Installs Compose.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: cargo xtask verify --install features packages
       - uses: actions/upload-artifact@v4
         with:

@@ -13,7 +13,8 @@
 //! | `operations` | calls of the broker, for the whole cluster |
 //! | `problem` | errors |
 //!
-//! `listen.metrics` is a second front-end of this kind, which has only the probes and the metrics.
+//! `listen.metrics` is a second front-end of this kind, which has only the probes and the metrics. `maintenance` takes its
+//! place in a process without a node.
 
 mod api;
 mod caller;
@@ -23,6 +24,7 @@ mod guard;
 mod hosts;
 mod listener;
 mod logins;
+mod maintenance;
 mod operations;
 mod places;
 mod problem;
@@ -53,6 +55,7 @@ use tokio::task::JoinHandle;
 
 use caller::WithoutLogin;
 use logins::Logins;
+pub use maintenance::InMaintenance;
 use operations::BackupStore;
 use places::Places;
 use worker::Worker;
@@ -86,6 +89,7 @@ impl Http {
         let mut kafka = host.addresses.kafka.keys().map(|name| configuration.kafka_security(name));
         AdminSettings {
             hosts,
+            is_development: keys.development,
             tls: host.admin_credentials.clone(),
             has_anonymous_clients: kafka.any(|security| security == Security::Plaintext),
             archive_url: keys.archive_url.clone(),
@@ -134,7 +138,9 @@ impl FrontEnd for Http {
 pub(crate) struct AdminSettings {
     /// Allowed names in `Host` in lower case, in addition to IP addresses and `localhost`.
     pub(crate) hosts: BTreeSet<String>,
-    /// The certificate. Only a listener on a loopback address may lack it.
+    /// Whether a listener without a certificate counts as local on any address, because a container publishes its port.
+    pub(crate) is_development: bool,
+    /// The certificate. Only a local listener may lack it.
     pub(crate) tls: Option<HostCredentials>,
     /// Whether the node serves Kafka clients without a login.
     pub(crate) has_anonymous_clients: bool,
@@ -223,6 +229,7 @@ impl AdminFrontEnd {
     ) -> io::Result<Self> {
         let AdminSettings {
             hosts,
+            is_development,
             tls,
             has_anonymous_clients,
             archive_url,
@@ -235,7 +242,7 @@ impl AdminFrontEnd {
             Purpose::Everything => clients.limits().connections,
             Purpose::Probes => PROBE_CONNECTIONS_MAX,
         };
-        let is_local = address.ip().is_loopback();
+        let is_local = address.ip().is_loopback() || (is_development && tls.is_none());
         let without_login = match purpose {
             Purpose::Probes => WithoutLogin::View,
             Purpose::Everything if is_local && has_anonymous_clients => WithoutLogin::Anonymous,

@@ -64,6 +64,8 @@ pub enum Invocation {
         /// How to treat the data directory.
         mode: StartMode,
     },
+    /// Wait for a signal, and leave the data directory to offline tools.
+    Maintenance(Box<Configuration>),
     /// Print the effective configuration with the limits that follow from it, and exit.
     Check(Box<Configuration>),
     /// Print this text and exit.
@@ -130,6 +132,10 @@ pub fn load(
     let configuration = Configuration { folder, ..configuration };
     if matches.get_flag("check-config") {
         return Ok(Invocation::Check(Box::new(configuration)));
+    }
+    let in_maintenance = matches.get_one::<Vec<u64>>("maintenance");
+    if in_maintenance.is_some_and(|nodes| nodes.contains(&configuration.settings.node)) {
+        return Ok(Invocation::Maintenance(Box::new(configuration)));
     }
     Ok(Invocation::Run { configuration: Box::new(configuration), mode: StartMode::of(&matches) })
 }

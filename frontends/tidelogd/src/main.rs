@@ -5,6 +5,7 @@
 
 mod log_lines;
 mod logs;
+mod maintenance;
 mod refusal;
 mod run;
 mod signals;
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
             print!("{}\n{}", configuration.effective(), run::limits_as_comments(&configuration));
             ExitCode::SUCCESS
         }
+        Ok(Invocation::Maintenance(configuration)) => run::without_node(&configuration, &advice(None)).into(),
         Ok(Invocation::Run { configuration, mode }) => {
             // Only a build for tests has seeded defects.
             let named = defects::ENABLED.then(|| std::env::var("SEEDED_DEFECT").ok()).flatten();

@@ -11,7 +11,7 @@ use tidelog_server::{Builder, Phase, Server, ServerError};
 
 use crate::log_lines::LOG_LINES;
 use crate::signals::{Signal, Signals};
-use crate::{logs, systemd};
+use crate::{logs, maintenance, systemd};
 
 // The exit codes. `docs/reference/configuration.md` lists all of them; 2 means a wrong configuration.
 /// The node stopped as requested.
@@ -33,6 +33,24 @@ pub(crate) fn run(
     defect: Option<Defect>,
     advice: &str,
 ) -> u8 {
+    with_log(configuration, advice, || run_logged(configuration, mode, defect))
+}
+
+/// The same for a node in maintenance.
+pub(crate) fn without_node(configuration: &Configuration, advice: &str) -> u8 {
+    with_log(configuration, advice, || {
+        let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
+        runtime.block_on(maintenance::wait(&configuration.settings)).map(|()| EXIT_STOPPED)
+    })
+}
+
+/// Starts the log, and returns the exit code of `work`.
+fn with_log(
+    configuration: &Configuration,
+    advice: &str,
+    work: impl FnOnce() -> Result<u8, ServerError>,
+) -> u8 {
     if let Err(source) = logs::start(configuration.settings.log_format, configuration.settings.log_level) {
         eprintln!(
             "{}; {advice}",
@@ -40,7 +58,7 @@ pub(crate) fn run(
         );
         return EXIT_UNAVAILABLE;
     }
-    let code = run_logged(configuration, mode, defect).unwrap_or_else(|error| {
+    let code = work().unwrap_or_else(|error| {
         tracing::error!("{error}; {advice}");
         if error.may_pass() { EXIT_UNAVAILABLE } else { EXIT_FAILED }
     });

@@ -15,6 +15,13 @@ replicas: 3
 removedNodes: []
 # Allows `helm upgrade` while a pod is down. Kubernetes may then stop a second one, and partitions become unavailable.
 allowUnreadyUpgrade: false
+# Tries a new image or setting in a pod of its own, before any node gets it.
+preflight: true
+# The ids of the nodes that do not start, so that offline tools can run in their pods. It counts from a pod's next start on.
+maintenance: []
+# How long clients may still get the old address of a restarted pod: the sum of all caches of DNS on their way. For 10 s more
+# than that, a new pod is not ready, and gets no leadership back.
+dnsCacheSeconds: 30
 
 # The name that the console and the command line show. Empty: NAMESPACE.RELEASE. It counts only while the cluster has
 # no name: `tidelog cluster name` changes it later.

@@ -202,6 +202,8 @@ pub struct SimNode {
     pub ahead_ms: Arc<AtomicI64>,
     /// Virtual time between two ticks. It would be 25 ms if the node measured time exactly.
     pub tick_micros: u64,
+    /// Time after the start of another node in which it gets no leadership back.
+    pub leader_delay: Duration,
     /// Replicas whose state the simulation has removed, or that were stopped. They are expected to
     /// halt.
     pub forgot: BTreeSet<(GroupId, ReplicaId)>,
@@ -285,6 +287,7 @@ impl SimNode {
             master_keys: None,
             ahead_ms: Arc::default(),
             tick_micros: 25_000,
+            leader_delay: Duration::ZERO,
             forgot: BTreeSet::new(),
             looked_at: BTreeSet::new(),
             apply_version_max: TEST_APPLY_VERSION,
@@ -464,6 +467,7 @@ impl SimNode {
             // Replicas must agree, whether they have a pool or not.
             apply: ParallelApply { threads: 1 + usize::from(self.id.get().is_multiple_of(2)), bytes_min: 0 },
             producer_expiry_delay: Duration::from_micros(settings.expiry_micros),
+            leader_delay: self.leader_delay,
             retention_pause: Duration::from_micros(settings.maintenance_micros),
             // One of four nodes needs several runs.
             compaction_keys_max: if self.sessions.is_multiple_of(4) { KEYS_MAX } else { usize::MAX },

@@ -8,10 +8,10 @@ import shlex
 import shutil
 from pathlib import Path
 
+from system.faults.site import SERVICE_ID, Site
 from system.harness.cluster import Cluster, configure
 from system.harness.namespaces import Network
 from system.harness.processes import ROOT, in_parallel, run
-from system.hosts.site import SERVICE_ID, Site
 
 DATA = "/var/lib/tidelog/data"
 # A second listener, for tests that speak the protocol themselves.

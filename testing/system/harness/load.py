@@ -29,7 +29,7 @@ class Load:
     `partitions` is their number, or else those of an existing topic that get records.
     """
 
-    def __init__(self, sandbox, kafka, topic, partitions=6, pause=PAUSE_SECONDS):
+    def __init__(self, sandbox, kafka, topic, partitions=6, pause=PAUSE_SECONDS, times=TIMES):
         self.kafka, self.topic, self.errors = kafka, topic, []
         self.partitions = range(partitions) if isinstance(partitions, int) else partitions
         until(f"the topic {topic}", self.create)
@@ -37,7 +37,9 @@ class Load:
         self.acknowledged = {}
         # By partition: the records that have not failed, and those of them that are acknowledged.
         self.sent, self.progress = collections.Counter(), collections.Counter()
-        self.producer = kafka.producer(TIMES | {"error_cb": self.errors.append})
+        # The longest wait for an acknowledgement, in seconds. A test may reset it.
+        self.longest_wait = 0
+        self.producer = kafka.producer(times | {"error_cb": self.errors.append})
         self.loop = sandbox.loop(self.produce, pause)
 
     def create(self):
@@ -66,6 +68,7 @@ class Load:
         else:
             self.acknowledged[record.partition(), record.offset()] = record.value()
             self.progress[record.partition()] += 1
+            self.longest_wait = max(self.longest_wait, record.latency() or 0)
 
     def wait_for_progress(self, records=5):
         """Waits until every partition has acknowledged `records` that were sent after this call. Returns the time."""

@@ -1,44 +1,41 @@
-"""Follows docs/operations/three-machines.md literally, on machines that are network namespaces.
+"""Follows docs/operations/three-machines.md literally, on machines with systemd, sshd, sudo and nftables.
 
-Besides the page, the test tries a bundle on the wrong machine, two machines with one bundle, and two wiped disks.
-Needs root, `nft` and `kcat`.
+Besides the page, the test tries a boot, a missing key service, a bundle on the wrong machine, two machines with
+one bundle, and two wiped disks. Needs root.
 """
 
 import json
 import re
-import sys
-import urllib.error
+import socket
+import urllib.parse
 
 import pytest
 
-from system.harness.namespaces import Network
+from system.harness.lab import Lab, address
 from system.harness.network import get
-from system.harness.processes import ROOT, during, run, until
-from system.hosts.site import Site
+from system.harness.processes import ROOT, during, output_of, until
 
 pytestmark = pytest.mark.story
 
 PAGE = ROOT / "docs/operations/three-machines.md"
 A, B, C, D, SPARE, DESK = HOSTS = [f"{name}.example.com" for name in ["a", "b", "c", "d", "spare", "desk"]]
-
-# Logs in as a browser does, and loads the first page.
-CONSOLE = """
-import http.cookiejar, re, ssl, sys, urllib.parse, urllib.request as web
-site = sys.argv[1]
-browser = web.build_opener(web.HTTPSHandler(context=ssl.create_default_context(cafile="production/kafka-ca/ca.pem")),
-                           web.HTTPCookieProcessor(http.cookiejar.CookieJar()))
-form = browser.open(site + "/console/login").read().decode()
-fields = dict(re.findall(r'type="hidden" name="(\\w+)" value="([^"]*)"', form))
-fields.update(user="admin", password=open("production/admin.password").read().strip())
-browser.open(web.Request(site + "/console/login", urllib.parse.urlencode(fields).encode(), {"Origin": site}))
-print(browser.open(site + "/console/channels").read().decode())
+NUMBERS = {A: 1, B: 2, C: 3, D: 4, SPARE: 5, DESK: 8}
+# The networks of the page, and ours. The desk is a client, and no node.
+NETWORKS = {"10.0.1.0/24": "10.77.0.0/29", "10.0.0.0/8": "10.77.0.0/28"}
+ADMINISTRATOR = """
+useradd --create-home --shell /bin/bash --password '*' admin
+echo 'admin ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/admin
+install -D --owner admin /share/admin.pub ~admin/.ssh/authorized_keys
 """
+SSH = "User admin\nStrictHostKeyChecking accept-new\nLogLevel ERROR\n"
+# The unit of 0.2 gave up after so many starts.
+OLD_START_LIMIT = 30
 
 
-def block(heading):
-    """The first block of code below a heading of the page."""
+def block(heading, number=0):
+    """A block of code below a heading of the page."""
     section = PAGE.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.search(r"```\w+\n(.*?)```", section, re.S)[1]
+    return re.findall(r"```\w+\n(.*?)```", section, re.S)[number]
 
 
 def different_commands(script):
@@ -48,20 +45,31 @@ def different_commands(script):
     return {" ".join(command.split()[:3]) for command in carried}
 
 
-class PageSite(Site):
-    """The machines of the page. The administrator sits at DESK."""
+class Site:
+    """The machines of the page, with the installed package. The administrator sits at DESK."""
+
+    def __init__(self, lab, package):
+        lab.add_names({host: address(number) for host, number in NUMBERS.items()})
+        self.machines = {host: lab.machine(number, host) for host, number in NUMBERS.items()}
+        self.machines[DESK].write("root/.ssh/config", SSH)
+        self.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && cp .ssh/id_ed25519.pub /share/admin.pub")
+        for machine in self.machines.values():
+            machine.install(package)
+            machine.shell(ADMINISTRATOR)
+
+    def attempt(self, script, host=DESK, given=""):
+        return self.machines[host].attempt("bash", "-e", "-o", "pipefail", "-c", f"cd\n{script}", given=given)
+
+    def run(self, script, host=DESK, given=""):
+        return output_of(self.attempt(script, host, given))
 
     def refuses(self, script, code):
         done = self.attempt(script)
         assert done.returncode != 0 and code in done.stdout
 
     def readiness(self, host):
-        try:
-            return json.loads(get(f"http://{self.network.address(HOSTS.index(host) + 1)}:7404/readyz", timeout=10))
-        except urllib.error.HTTPError as unready:
-            return json.load(unready)
-        except OSError:
-            return {}
+        answer = self.attempt(f"curl --silent --max-time 10 http://{host}:7404/readyz")
+        return json.loads(answer.stdout) if answer.returncode == 0 else {}
 
     def until_ready(self, *hosts):
         until(f"{', '.join(hosts)} ready", lambda: all(self.readiness(host).get("ready") for host in hosts))
@@ -74,8 +82,28 @@ class PageSite(Site):
         until(f"/readyz and the log of {host} say {words}", says_why)
 
     def log(self, host):
-        path = self.folder / host / "lib/tidelog.log"
-        return path.read_text() if path.exists() else ""
+        """That of the last start."""
+        start = self.machines[host].unit("InvocationID")
+        return self.run(f"journalctl --output=cat _SYSTEMD_INVOCATION_ID={start}", host)
+
+    def console(self, host):
+        """Logs in as a browser does, and returns the first page."""
+        site = f"https://{host}:7403"
+        curl = "curl --silent --fail --cacert production/kafka-ca/ca.pem --cookie cookies --cookie-jar cookies"
+        fields = dict(
+            re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', self.run(f"{curl} {site}/console/login"))
+        )
+        fields.update(user="admin", password=self.run("cat production/admin.password").strip())
+        self.run(
+            f"{curl} --header 'Origin: {site}' --data @- {site}/console/login", given=urllib.parse.urlencode(fields)
+        )
+        return self.run(f"{curl} {site}/console/channels")
+
+    def is_firewalled(self, host):
+        """The test itself is outside of the network of the clients."""
+        assert self.readiness(host), "a client does not get through"
+        socket.create_connection((host, 22), 30).close()
+        return get(f"http://{host}:7404/healthz", may_fail=True, timeout=3) is None
 
     def has_records(self, *values):
         assert sorted(self.run("tidelog consume orders").split()) == sorted(values)
@@ -84,23 +112,25 @@ class PageSite(Site):
 @pytest.fixture(scope="module")
 def site(new_sandbox, programs, option):
     with new_sandbox() as sandbox:
-        folder, unit = sandbox.folder, ROOT / "packaging/tidelog.service"
-        if option("--deb"):
-            run("dpkg-deb", "--extract", option("--deb"), folder / "deb")
-            programs, unit = folder / "deb/usr/bin", next(folder.glob("deb/**/tidelog.service"))
-        yield PageSite(Network(sandbox, "three", len(HOSTS), HOSTS), folder, programs, unit)
+        lab = Lab(sandbox)
+        if not option("--deb"):
+            lab.add_programs(programs)
+        yield Site(lab, option("--deb"))
 
 
 def test_found_the_cluster(site):
+    rules = block("Firewall")
+    for theirs, ours in NETWORKS.items():
+        rules = rules.replace(theirs, ours)
     for host in [A, B, C, D]:
-        site.run("nft -f -", host, block("Firewall"))
+        site.run(f"cat >> /etc/nftables.conf\n{block('Firewall', 1)}", host, rules)
     assert len(different_commands(block("Five commands"))) <= 5
     site.run(block("Five commands"))
     site.has_records("paid")
     assert {"paid", "shipped"} <= set(site.run(block("Kafka clients and the console")).split())
     site.run("sed s/^sasl.password=/sasl.password=x/ production/kafka.properties > wrong.properties")
     site.refuses("kcat -F wrong.properties -L -m 3", "SASL authentication error")
-    assert "orders" in site.run(f"{sys.executable} - https://{B}:7403", given=CONSOLE)
+    assert "orders" in site.console(B)
     site.until_ready(A, B, C)
     site.run(block("If a node waits"))
     for host in [A, B, C]:
@@ -113,6 +143,31 @@ def test_found_the_cluster(site):
     site.refuses("tidelog user list --profile guest", "client:guest")
 
 
+def test_the_firewall_and_the_node_return_after_a_boot(site):
+    """Regression: the rules had host names. At a boot DNS cannot answer yet, so nft refused the whole file."""
+    assert site.is_firewalled(A)
+    machine = site.machines[A]
+    names = machine.path("etc/hosts").read_text()
+    machine.write("etc/hosts", "127.0.0.1 localhost\n")
+    machine.reboot()
+    machine.write("etc/hosts", names)
+    site.until_ready(A, B, C)
+    assert site.is_firewalled(A)
+
+
+def test_a_node_outlasts_its_key_service(site):
+    """Regression: after a power cut, the unit gave up before the key service was back, and stayed down."""
+    machine = site.machines[C]
+    machine.shell("tidelog keys generate --file /srv/away && chown tidelog /srv/away")
+    machine.write("etc/tidelog/environment", "TIDELOG_ENCRYPTION_KEY_COMMAND=cat /srv/keys\n")
+    machine.write("etc/systemd/system/tidelog.service.d/sooner.conf", "[Service]\nRestartSec=100ms\n")
+    machine.reboot()
+    until("many starts", lambda: int(machine.unit("NRestarts")) > OLD_START_LIMIT + 5)
+    assert "E2641" in machine.journal()
+    machine.run("mv", "/srv/away", "/srv/keys")
+    site.until_ready(A, B, C)
+
+
 def test_refuse_wrong_bundles(site):
     site.refuses(f"ssh {SPARE} sudo tidelog cluster install - < production/bundles/{B}.tar", "E3343")
     site.run(f"tidelog cluster init --hosts {A},{B},{C} --dir other && tidelog profile use production")
@@ -122,8 +177,6 @@ def test_refuse_wrong_bundles(site):
 
 
 def test_refuse_a_clone(site):
-    for host in [A, B, C]:
-        site.run(f"nft add element inet tidelog nodes {{ {SPARE} }}", host)
     site.run(f"ssh {SPARE} sudo tidelog cluster install --behind-nat - < production/bundles/{B}.tar")
     site.run(f"ssh {SPARE} sudo systemctl enable --now tidelog")
     until("the clone logs E1325", lambda: "E1325" in site.log(SPARE))
@@ -158,7 +211,7 @@ def test_wait_with_two_wiped_disks(site):
     for host in [D, C, B, A]:
         site.run("systemctl stop tidelog", host)
     for host in [A, B]:
-        site.run("rm -r /var/lib/tidelog/data /var/lib/tidelog.log && systemctl enable --now tidelog", host)
+        site.run("rm -r /var/lib/tidelog/data && systemctl enable --now tidelog", host)
     site.until_waiting(A, "E1281", "from node 2:")
     site.refuses(block("If a node waits").strip(), "from node 2:")
     site.run("systemctl enable --now tidelog", C)

@@ -1,15 +1,11 @@
-"""The unit under a real systemd, with its whole sandbox. systemd-nspawn boots the minimal system."""
+"""The unit under a real systemd, with its whole sandbox."""
 
-import contextlib
-import os
-import subprocess
 import time
-from pathlib import Path
 
 import pytest
 
-from system.harness.processes import attempt, during, output_of, run, until
-from system.package.conftest import CLIENT, CONFIG, PATH, SINGLE_NODE
+from system.harness.processes import during, until
+from system.package.conftest import CLIENT, CONFIG, SINGLE_NODE
 
 pytestmark = pytest.mark.story
 
@@ -19,92 +15,33 @@ SHORTER = f"[Service]\nWatchdogSec={WATCHDOG_SECONDS}\nTimeoutStartSec=3\nRestar
 HOSTS = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 
 
-class Machine:
-    """The booted system. `init` is the id of its first process."""
-
-    def __init__(self, root, init):
-        self.root, self.init = root, init
-
-    def attempt(self, *command, **options):
-        enter = ["nsenter", "--target", self.init, "--all", "env", "-i", PATH]
-        return attempt(*enter, *command, stderr=subprocess.STDOUT, **options)
-
-    def run(self, *command, **options):
-        return output_of(self.attempt(*command, **options)).strip()
-
-    def unit(self, name):
-        return self.run("systemctl", "show", "--value", "--property", name, "tidelog")
-
-    def journal(self):
-        return self.attempt("journalctl", "--no-pager", "--output=cat", "--unit=tidelog").stdout
-
-    def signal(self, name):
-        self.run("systemctl", "kill", "--signal", name, "tidelog")
-
-    def wait_for_start(self, restarts):
-        expected = {"NRestarts": str(restarts), "StatusText": "ready", "ActiveState": "active"}
-        until("a restart", lambda: all(self.unit(name) == value for name, value in expected.items()))
+def kill(machine, signal):
+    machine.run("systemctl", "kill", "--signal", signal, "tidelog")
 
 
-@pytest.fixture(scope="module")
-def machine(sandbox, root):
-    boot = ["--boot", "--register=no", "--keep-unit", "--private-network", "--link-journal=no", "--console=pipe"]
-    enter = sandbox.enter_context(control_group())
-    nspawn = sandbox.spawn("console", "systemd-nspawn", "--directory", root, *boot, preexec_fn=enter)
-    sandbox.callback(nspawn.stop)
-    machine = Machine(root, until("the first process", lambda: nspawn.check() or first_process(nspawn)))
-    until(
-        "the boot", lambda: machine.attempt("systemctl", "is-system-running").stdout.strip() in ("running", "degraded")
-    )
-    yield machine
-    (sandbox.folder / "journal.log").write_text(machine.journal())
+def wait_for_start(machine, restarts):
+    expected = {"NRestarts": str(restarts), "StatusText": "ready", "ActiveState": "active"}
+    until("a restart", lambda: all(machine.unit(name) == value for name, value in expected.items()))
 
 
-@contextlib.contextmanager
-def control_group():
-    """A control group below ours, for the booted system to manage. Yields the function that enters it."""
-    top, groups = Path("/sys/fs/cgroup"), []
-    mounts = {"name=systemd": top / "systemd", "": top / "unified" if (top / "unified").is_dir() else top}
-    for line in Path("/proc/self/cgroup").read_text().splitlines():
-        _, controllers, own = line.split(":", 2)
-        if controllers in mounts:
-            groups.append(mounts[controllers] / own[1:] / f"tidelog-package-{os.getpid()}")
-            groups[-1].mkdir()
-    try:
-        yield lambda: [(group / "cgroup.procs").write_text("0") for group in groups]
-    finally:
-        for group in groups:
-            for folder, _, _ in os.walk(group, topdown=False):
-                os.rmdir(folder)
-
-
-def first_process(nspawn):
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            status = (process / "status").read_text()
-            if status.startswith("Name:\tsystemd\n") and f"\nPPid:\t{nspawn.pid}\n" in status:
-                return process.name
-
-
-def test_the_installation_starts_nothing(machine):
-    machine.run("dpkg", "--install", "/tidelog.deb")
+def test_the_installation_starts_nothing(machine, package):
+    machine.install(package)
     assert (machine.unit("ActiveState"), machine.unit("UnitFileState")) == ("inactive", "disabled")
-    (machine.root / "etc/systemd/system/tidelog.service.d").mkdir()
-    (machine.root / "etc/systemd/system/tidelog.service.d/shorter.conf").write_text(SHORTER)
+    machine.write("etc/systemd/system/tidelog.service.d/shorter.conf", SHORTER)
     machine.run("systemctl", "daemon-reload")
 
 
 def test_a_wrong_configuration_and_a_refused_start_are_not_repeated(machine):
     refused = 'tls = { ca = "a", cert = "b", key = "c" }\n' + SINGLE_NODE
     for config, code in [("colour = 1\n", "2"), (refused, "1")]:
-        (machine.root / CONFIG).write_text(config)
+        machine.write(CONFIG, config)
         assert machine.attempt("systemctl", "start", "tidelog").returncode != 0
         state = [machine.unit(name) for name in ("SubState", "ExecMainStatus", "NRestarts")]
         assert state == ["failed", code, "0"], state
 
 
 def test_it_serves_in_its_sandbox_and_gets_sighup_at_a_reload(machine):
-    (machine.root / CONFIG).write_text(SINGLE_NODE)
+    machine.write(CONFIG, SINGLE_NODE)
     machine.run("systemctl", "enable", "--now", "tidelog")
     machine.run(*CLIENT, "channel", "create", "orders")
     machine.run(*CLIENT, "produce", "orders", given="paid\n")
@@ -120,10 +57,10 @@ def test_it_serves_in_its_sandbox_and_gets_sighup_at_a_reload(machine):
 
 
 def test_it_is_restarted_after_a_kill_and_by_the_watchdog(machine):
-    machine.signal("SIGKILL")
-    machine.wait_for_start(1)
-    machine.signal("SIGSTOP")
-    machine.wait_for_start(2)
+    kill(machine, "SIGKILL")
+    wait_for_start(machine, 1)
+    kill(machine, "SIGSTOP")
+    wait_for_start(machine, 2)
     assert "Watchdog timeout" in machine.journal()
     assert "paid" in machine.run(*CLIENT, "consume", "orders")
 
@@ -137,23 +74,22 @@ def test_it_keeps_running_during_an_upgrade_and_stops_cleanly(machine):
 
 
 def test_its_start_may_take_longer_than_the_timeout(machine):
-    """A pipe in the place of a file holds the start for longer than TimeoutStartSec, as a long recovery does."""
-    file = machine.root / "var/lib/tidelog/data/tls/ca.pem"
-    file.rename(file.with_suffix(".kept"))
-    os.mkfifo(file, 0o644)
+    """A slow key service holds the start for longer than TimeoutStartSec, as a long recovery does."""
+    slow = "TIDELOG_ENCRYPTION_KEY_COMMAND=sleep 600\nTIDELOG_ENCRYPTION_KEY_COMMAND_SECONDS=60\n"
+    machine.write("etc/tidelog/environment", slow)
     machine.run("systemctl", "start", "--no-block", "tidelog")
     until("the start", lambda: machine.unit("MainPID") != "0")
     stays(machine, "activating")
-    machine.signal("SIGKILL")
+    kill(machine, "SIGKILL")
     machine.run("systemctl", "stop", "tidelog")
-    file.with_suffix(".kept").replace(file)
+    machine.path("etc/tidelog/environment").unlink()
 
 
 def test_the_first_of_three_empty_machines_waits_for_the_others(machine):
     machine.run("mv", "/var/lib/tidelog/data", "/var/lib/tidelog/single")
-    (machine.root / CONFIG).unlink()
-    run("nsenter", "--target", machine.init, "--net", "ip", "address", "add", HOSTS[0], "dev", "lo")
-    machine.run("HOME=/srv", "tidelog", "cluster", "init", "--hosts", ",".join(HOSTS), "--dir", "/srv/production")
+    machine.path(CONFIG).unlink()
+    machine.run("ip", "address", "add", HOSTS[0], "dev", "lo")
+    machine.run("tidelog", "cluster", "init", "--hosts", ",".join(HOSTS), "--dir", "/srv/production")
     machine.run("tidelog", "cluster", "install", f"/srv/production/bundles/{HOSTS[0]}.tar")
     machine.run("systemctl", "start", "tidelog")
     stays(machine, "active")
@@ -171,5 +107,5 @@ def stays(machine, state):
 def test_a_purge_stops_and_disables_it(machine):
     machine.run("dpkg", "--purge", "tidelog")
     assert machine.unit("ActiveState") == "inactive"
-    assert not list((machine.root / "etc/systemd/system").glob("*.wants/tidelog.service"))
-    assert any((machine.root / "var/lib/tidelog/single").iterdir())
+    assert not list(machine.path("etc/systemd/system").glob("*.wants/tidelog.service"))
+    assert any(machine.path("var/lib/tidelog/single").iterdir())

@@ -84,9 +84,9 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("logins").needs(JAVA).needs(&[debian::NPM, debian::CHROMIUM]),
         Step::new("encryption", format!("encryption --seed {seed}")).needs(PYTHON),
         Step::task("scale-out").needs(PYTHON),
-        Step::task("three-machines").needs(NAMESPACES).needs(&[debian::KCAT]),
+        Step::task("three-machines").needs(debian::MACHINES),
         Step::task("zones").needs(NAMESPACES).needs(JAVA),
-        Step::task("helm").needs(&[debian::PYTHON, debian::IP, debian::OPENSSL]),
+        Step::task("helm").needs(debian::MACHINES).needs(&[debian::OPENSSL]),
         Step::new("queue-jobs", format!("queue-jobs --seed {seed}")).needs(JAVA),
         Step::task("links").needs(&[debian::PYTHON, debian::IP]),
         Step::task("queue-delays").needs(PYTHON),
@@ -106,7 +106,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("monitoring-cost").needs(PYTHON),
         Step::task("catch-up"),
         Step::task("after-kill"),
-        Step::new("packages", "package").then("package-check").needs(debian::PACKAGING),
+        Step::new("packages", "package").then("package-check").needs(debian::MACHINES).needs(&[debian::DPKG]),
     ]
 }
 

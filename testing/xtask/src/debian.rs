@@ -16,6 +16,7 @@ pub(crate) struct Package {
 }
 
 pub(crate) const CHROMIUM: Package = package("chromium", "command -v chromium || command -v google-chrome");
+pub(crate) const DPKG: Package = package("dpkg-dev", "command -v dpkg-shlibdeps");
 pub(crate) const FAKETIME: Package = package("faketime", "command -v faketime");
 pub(crate) const IP: Package = package("iproute2", "command -v ip");
 pub(crate) const JDK: Package = package("openjdk-17-jdk-headless", "command -v javac");
@@ -52,16 +53,8 @@ pub(crate) const FILE_SYSTEMS: &[Package] = &[
     package("btrfs-progs", "command -v mkfs.btrfs"),
 ];
 
-/// What makes, installs and runs our packages and the image.
-pub(crate) const PACKAGING: &[Package] = &[
-    PYTHON,
-    IP,
-    package("dpkg-dev", "command -v dpkg-shlibdeps"),
-    package("debootstrap", "command -v debootstrap"),
-    package("systemd-container", "command -v systemd-nspawn"),
-    package("buildah", "command -v buildah"),
-    package("crun", "command -v crun"),
-];
+/// What boots machines with systemd, Docker and Kubernetes in namespaces.
+pub(crate) const MACHINES: &[Package] = &[PYTHON, IP, package("debootstrap", "command -v debootstrap")];
 
 const fn package(name: &'static str, probe: &'static str) -> Package {
     Package { name, probe }

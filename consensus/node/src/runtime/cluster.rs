@@ -20,6 +20,7 @@
 //! | `readiness` | whether other nodes may be stopped |
 //! | `peers` | passes messages between the raft thread and the transport |
 //! | `recent_peers` | prevents two machines from using one node id |
+//! | `recent_starts` | the nodes whose new address clients may not know yet |
 //! | `member_state` | what the node remembers of confirmations, views and readiness |
 //!
 //! Not here: connections (`tidelog_consensus::transport`), and where replicas belong (`crate::placement`).
@@ -40,6 +41,7 @@ pub(super) mod peers;
 pub(super) mod question;
 pub(super) mod readiness;
 pub(super) mod recent_peers;
+mod recent_starts;
 pub(super) mod register;
 pub(super) mod registration_step;
 pub(super) mod replacement;

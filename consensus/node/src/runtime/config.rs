@@ -179,6 +179,8 @@ pub struct NodeTuning {
     pub apply_version_max: u16,
     /// How long a leader waits before it removes idle producers. Clients must give up a batch earlier.
     pub producer_expiry_delay: Duration,
+    /// Time after the start of another node in which it gets no leadership back.
+    pub leader_delay: Duration,
     /// Time between two passes of retention and compaction, and between two updates of the cluster's time.
     pub retention_pause: Duration,
     /// The node verifies all of its data once in this time. Zero: it only verifies what it reads.
@@ -264,6 +266,7 @@ impl Default for NodeTuning {
             transport: TransportTuning::default(),
             apply_version_max: APPLY_VERSION,
             producer_expiry_delay: PRODUCER_EXPIRY_DELAY,
+            leader_delay: Duration::ZERO,
             retention_pause: Duration::from_secs(5),
             scrub_interval: Duration::from_secs(14 * 86_400),
             scrub_pace: ScrubPace::default(),

@@ -217,7 +217,8 @@ fn start_membership(
     let (record, start) = (record(node.identity(), config), config.start.clone());
     let registration =
         Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss, start };
-    let (transport, state) = (node.shared.transport.clone(), State::default());
+    let transport = node.shared.transport.clone();
+    let state = State::new(config.tuning.leader_delay);
     let membership = Membership { node: node.clone(), replicas, transport, reports, state };
     let registration = node.watchdog().watch("registration", Pace::Regular, registration.run());
     let membership = node.watchdog().watch("membership", Pace::Regular, membership.run());

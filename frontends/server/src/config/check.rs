@@ -1,7 +1,7 @@
 //! Rules between keys: rejects settings that contradict each other, or that open a port without
 //! authentication.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use tidelog_node::runtime::WhenDiskFull;
 use tidelog_wire::address::{Address, Host};
@@ -10,7 +10,7 @@ use tidelog_wire::zones::{ZONES_MAX, instead_of};
 
 use super::Configuration;
 use super::error::ConfigError;
-use crate::listeners::ByListener;
+use crate::listeners::{ByListener, Security};
 
 /// The addresses that a node listens on. Port 0 means any free port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,9 +44,18 @@ impl Configuration {
                 0 => SocketAddr::new(own.ip(), self.derived_port(2).unwrap_or(0)),
                 _ => *own,
             }),
-            admin: derived(settings.listen_admin, 3),
+            admin: derived(settings.listen_admin.or_else(|| self.admin_for_development()), 3),
             metrics: settings.listen_metrics,
         }
+    }
+
+    /// In development, admin HTTP is open wherever Kafka clients need no login. It gives nobody more than they have.
+    fn admin_for_development(&self) -> Option<SocketAddr> {
+        let mut listeners = self.settings.kafka_listen.iter().filter(|_| self.settings.development);
+        let (_, open) = listeners.find(|(name, address)| {
+            !address.ip().is_loopback() && self.kafka_security(name) == Security::Plaintext
+        })?;
+        Some(SocketAddr::new(open.ip(), self.derived_port(3)?))
     }
 
     /// The port at `place` in the block of this node, or `None` above 65535.
@@ -237,7 +246,7 @@ impl Configuration {
             }
         }
         self.check_kafka()?;
-        if !admin.ip().is_loopback() && settings.admin_tls_cert.is_none() {
+        if !admin.ip().is_loopback() && settings.admin_tls_cert.is_none() && !settings.development {
             let because = "set admin.tls_cert and admin.tls_key, so that admin HTTP demands TLS and a login; or set \
                            listen.admin to a loopback address, and listen.metrics for probes and Prometheus";
             return Err(exposed("listen.admin", settings.listen_admin, admin, because));
@@ -262,8 +271,20 @@ impl Configuration {
     /// The address that browsers use to reach the admin socket `listening`.
     #[must_use]
     pub fn advertised_admin(&self, listening: SocketAddr) -> Address {
-        // Only this machine can connect, and other names may not lead here.
-        if listening.ip().is_loopback() { listening.into() } else { self.advertised(listening) }
+        self.advertised_to_clients(listening)
+    }
+
+    /// The address that Kafka clients and browsers use to reach the socket `listening`.
+    pub(super) fn advertised_to_clients(&self, listening: SocketAddr) -> Address {
+        if listening.ip().is_loopback() {
+            // Only clients on this machine can connect, and other names may not lead here.
+            listening.into()
+        } else if self.settings.development && self.settings.advertise_host.is_none() {
+            // The client runs on the machine of the container, and reaches it through a published port.
+            SocketAddr::from((Ipv4Addr::LOCALHOST, listening.port())).into()
+        } else {
+            self.advertised(listening)
+        }
     }
 
     /// The same for the catalogue, with `https://` if the socket demands TLS.

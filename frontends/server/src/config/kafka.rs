@@ -5,7 +5,7 @@
 //! allows them too, but only for a cluster of one.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
@@ -25,13 +25,7 @@ impl Configuration {
     pub(crate) fn advertised_kafka(&self, listening: &ByListener<SocketAddr>) -> ByListener<Address> {
         listening.map(|name, address| match self.settings.kafka_advertise.get(name) {
             Some(advertised) => advertised.clone(),
-            // Only clients on this machine can connect, and other names may not lead here.
-            None if address.ip().is_loopback() => (*address).into(),
-            // The client runs on the machine of the container, and reaches it through a published port.
-            None if self.settings.development && self.settings.advertise_host.is_none() => {
-                SocketAddr::from((Ipv4Addr::LOCALHOST, address.port())).into()
-            }
-            None => self.advertised(*address),
+            None => self.advertised_to_clients(*address),
         })
     }
 

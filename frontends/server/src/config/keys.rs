@@ -131,7 +131,7 @@ settings! {
     node: u64 = "node", "0", Number { min: 0, max: NODE_MAX };
     #[doc = "Directory for all data of this node. Only one process can use it at a time."]
     data_dir: PathBuf = "data_dir", "tidelog-data", FilePath;
-    #[doc = "For one node in a container on a developer's machine. Kafka clients may connect without encryption and login, as with `kafka.allow_plaintext`. They get 127.0.0.1 as the node's host, unless `kafka.advertise` or `advertise_host` is set. Publish the port on 127.0.0.1 only."]
+    #[doc = "For one node in a container on a developer's machine. Kafka clients may connect without encryption and login, as with `kafka.allow_plaintext`. They get 127.0.0.1 as the node's host, unless `kafka.advertise` or `advertise_host` is set. Admin HTTP then listens on the same IP address as such a listener, with the same rights. Publish the ports on 127.0.0.1 only."]
     development: bool = "development", "false", YES_NO;
     #[doc = "IP address that the node listens on, with the ports derived from `base_port`."]
     host: IpAddr = "host", "127.0.0.1", IP;
@@ -141,7 +141,7 @@ settings! {
     listen_native: Option<SocketAddr> = "listen.native", "", Optional(ADDRESS);
     #[doc = "Address for other nodes, instead of the derived one."]
     listen_peers: Option<SocketAddr> = "listen.peers", "", Optional(ADDRESS);
-    #[doc = "Address for admin HTTP, instead of the derived one. It serves the console and the admin API. Any other address than a loopback address needs `admin.tls_cert`, and demands a login."]
+    #[doc = "Address for admin HTTP, instead of the derived one. It serves the console and the admin API. Any other address than a loopback address needs `admin.tls_cert`, and demands a login, except with `development`."]
     listen_admin: Option<SocketAddr> = "listen.admin", "", Optional(ADDRESS);
     #[doc = "Further address with only `/healthz`, `/readyz` and `/metrics`, for probes and Prometheus. It has no encryption and no login, so everyone who reaches it sees the names of channels and consumer groups. Empty: none."]
     listen_metrics: Option<SocketAddr> = "listen.metrics", "", Optional(ADDRESS);
@@ -243,6 +243,8 @@ settings! {
     election_ticks_min: u64 = "raft.election_ticks_min", "10", Number { min: 2, max: 1_000 };
     #[doc = "Maximum election timeout in ticks. Each election draws a random timeout between the two. Both grow by the same factor."]
     election_ticks_max: u64 = "raft.election_ticks_max", "20", Number { min: 3, max: 2_000 };
+    #[doc = "Seconds after the start of another node in which this node returns no leadership to it. If nodes get a new IP address at each start, set more than clients cache host names. Use the same on every node."]
+    leader_delay_seconds: u64 = "raft.leader_delay_seconds", "0", Number { min: 0, max: 3_600 };
     #[doc = "Bytes of entries that a group applies before it writes a checkpoint. Empty: 64MiB, and less if `limits.memory` is below 2GiB."]
     checkpoint_bytes: Option<u64> = "checkpoint.bytes", "", Optional(Bytes { min: 64 << 10, max: 16 << 30 });
     #[doc = "Seconds until a group with newly applied entries writes a checkpoint."]

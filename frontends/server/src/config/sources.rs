@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::num::ParseIntError;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -87,6 +88,13 @@ pub(super) fn command() -> Command {
             switch("resume", "Refuse an empty data directory, instead of founding a cluster or joining one")
                 .conflicts_with_all(["bootstrap", "join", "rejoin"]),
         )
+        .arg(
+            Arg::new("maintenance")
+                .long("maintenance")
+                .value_name("NODES")
+                .value_parser(node_ids)
+                .help("If this node is one of these, such as 0,2: only answer probes, and leave the data directory to offline tools"),
+        )
         .arg(switch("check-config", "Print the effective configuration, and where each value comes from; do not start"))
         .arg(switch("print-config-reference", "Print the table of all keys (Markdown)"))
         .arg(switch("print-manual", "Print the manual page (roff)"))
@@ -114,6 +122,11 @@ pub(super) fn command() -> Command {
         );
     }
     command
+}
+
+/// The list may be empty, because all pods of the Helm chart always have the flag.
+fn node_ids(text: &str) -> Result<Vec<u64>, ParseIntError> {
+    text.split_terminator(',').map(str::parse).collect()
 }
 
 fn switch(name: &'static str, help: &'static str) -> Arg {

@@ -16,7 +16,9 @@ fn run(flags: &[&str], variables: &[(&str, &str)], file: &str) -> Result<Configu
     let variables = variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     match load(arguments.into_iter(), variables, |_| Ok(file.to_owned()))? {
         Invocation::Run { configuration, .. } => Ok(*configuration),
-        other @ (Invocation::Check(_) | Invocation::Print(_)) => panic!("no run: {other:?}"),
+        other @ (Invocation::Maintenance(_) | Invocation::Check(_) | Invocation::Print(_)) => {
+            panic!("no run: {other:?}")
+        }
     }
 }
 
@@ -412,6 +414,34 @@ fn the_configuration_of_the_image_serves_plaintext_only_for_development() {
     let member = ["--tls-ca", "a", "--tls-cert", "c", "--tls-key", "k"];
     let text = message(run(&member, &development, image));
     assert!(text.starts_with("E2205") && text.contains("key `development`"), "{text}");
+}
+
+/// Regression: the image served HTTP and the console only on the container's own loopback address.
+#[test]
+fn in_development_admin_http_is_open_only_where_kafka_needs_no_login() {
+    let image = include_str!("../../../../packaging/container.toml");
+    let node = |flags: &[&str]| run(flags, &[("TIDELOG_DEVELOPMENT", "true")], image).unwrap();
+    let admin = |flags: &[&str]| node(flags).endpoints().admin.to_string();
+    assert_eq!(admin(&[]), "0.0.0.0:7403");
+    assert_eq!(admin(&["--listen-admin", "0.0.0.0:8080"]), "0.0.0.0:8080");
+    assert_eq!(admin(&["--kafka-listen", "127.0.0.1:9092"]), "127.0.0.1:7403");
+    assert_eq!(admin(&["--kafka-security", "sasl_plaintext"]), "127.0.0.1:7403");
+    assert_eq!(node(&[]).registered_admin(node(&[]).endpoints().admin), "127.0.0.1:7403");
+
+    let trusted = run(&["--kafka-allow-plaintext", "true", "--advertise-host", "a.example"], &[], image);
+    assert!(trusted.unwrap().endpoints().admin.ip().is_loopback());
+}
+
+#[test]
+fn only_the_named_nodes_are_in_maintenance() {
+    let node_2 = |nodes: &str| {
+        let arguments = ["--node=2".to_owned(), format!("--maintenance={nodes}")].map(OsString::from);
+        load(arguments.into_iter(), std::iter::empty(), |_| Ok(String::new()))
+    };
+    assert!(matches!(node_2("0,2"), Ok(Invocation::Maintenance(_))));
+    assert!(matches!(node_2("0,12"), Ok(Invocation::Run { .. })));
+    assert!(matches!(node_2(""), Ok(Invocation::Run { .. })));
+    assert!(matches!(node_2("two"), Err(ConfigError::Usage(_))));
 }
 
 #[test]

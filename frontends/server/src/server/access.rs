@@ -31,8 +31,8 @@ pub(super) struct Exposed {
 /// The node runs with the key `development`.
 #[derive(Debug, thiserror::Error, Coded)]
 #[error(
-    "E2290 `development` is set, so everyone who reaches a Kafka port without TLS may read, write and delete all \
-     channels: publish the port on 127.0.0.1 only"
+    "E2290 `development` is set, so everyone who reaches a Kafka or HTTP port without TLS may read, write and delete \
+     all channels: publish the ports on 127.0.0.1 only"
 )]
 struct Development;
 

@@ -91,6 +91,7 @@ pub(super) fn tuning(settings: &Settings, memory: MemoryLimit) -> NodeTuning {
         raft_log: EngineLogOptions { prefill_bytes: settings.prefill_bytes, ..fitted.raft_log },
         reserve_bytes: settings.reserve_bytes,
         apply_version_max: apply_version_max(settings),
+        leader_delay: Duration::from_secs(settings.leader_delay_seconds),
         retention_pause: Duration::from_millis(settings.maintenance_interval_ms),
         scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
         scrub_pace: ScrubPace {

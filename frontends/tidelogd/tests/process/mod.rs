@@ -153,6 +153,42 @@ async fn a_wrong_configuration_starts_nothing_and_exits_with_2() {
     assert!(!folder.path().join("data").exists());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_in_maintenance_is_alive_but_not_ready_and_opens_no_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let ports = Ports::reserve();
+    let probes = std::net::SocketAddr::from(([127, 0, 0, 1], ports.first()));
+    let mut command = Command::new(program("tidelogd"));
+    command.args(["--data-dir", data.to_str().unwrap(), "--listen-metrics", &probes.to_string()]);
+    let mut node = Process::spawn(command.args(["--maintenance", "0"])).unwrap();
+    assert_eq!(eventually_async("an answer", || get(probes, "/healthz")).await.0, 200);
+    node.signal(Signal::HUP).unwrap();
+    let (status, reason) = get(probes, "/readyz").await.unwrap();
+    assert!(status == 503 && reason.starts_with("E2900 node 0"), "{status} {reason}");
+    node.signal(Signal::TERM).unwrap();
+    assert_eq!(node.ended().await.code(), Some(0));
+    assert!(!data.exists());
+}
+
+/// Regression: a container served HTTP only on its own loopback address, so a published port got no answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn in_development_the_api_and_the_console_answer_on_every_address() {
+    let folder = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let mut command = Command::new(program("tidelogd"));
+    command.args(["--data-dir", folder.path().to_str().unwrap(), "--base-port", &ports.first().to_string()]);
+    Tuning::Alone.apply(&mut command);
+    let _node =
+        Process::spawn(command.args(["--development", "true", "--kafka-listen", "0.0.0.0:0"])).unwrap();
+    // A listener on 127.0.0.1 would not answer here.
+    let other = std::net::SocketAddr::from(([127, 0, 0, 2], ports.first() + 3));
+    for path in ["/v1/users", "/console/channels"] {
+        eventually_async(path, || async { get(other, path).await.filter(|(status, _)| *status == 200) })
+            .await;
+    }
+}
+
 /// Story: a SIGHUP during the start ended the node without a log line. In this test a pipe delays
 /// the start, because the node reads its certificate from it.
 #[tokio::test]

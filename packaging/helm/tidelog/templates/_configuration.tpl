@@ -66,6 +66,7 @@ encryption.required: {{ dig "required" true .Values.encryption | quote }}
 {{- if (.Values.mirror).sourcesSecret }}
 mirror.sources: /etc/tidelog/sources
 {{- end }}
+raft.leader_delay_seconds: {{ include "tidelog.addressSeconds" . | quote }}
 zones: {{ join "," .Values.zones | quote }}
 {{- end }}
 
@@ -79,4 +80,23 @@ zones: {{ join "," .Values.zones | quote }}
 {{- end }}
 {{ $key }} = {{ toRawJson $value }}
 {{- end }}
+{{- end }}
+
+{{/* What all revisions share. It is no part of the pod's template, so a change restarts no pod. */}}
+{{- define "tidelog.shared" -}}
+{{- $peers := list }}
+{{- range $node := until (int .Values.replicas) }}
+{{- $peers = append $peers (printf "%d=%s-%d.%s:7401" $node $.Release.Name $node (include "tidelog.domain" $)) }}
+{{- end -}}
+# All nodes, so that empty ones found no second cluster while any node has data.
+peers: {{ join "," $peers | quote }}
+maintenance: {{ join "," .Values.maintenance | quote }}
+{{- end }}
+
+{{/*
+The time after the start of a pod until all clients have its address. Kubernetes needs a part of it to publish the address.
+With `--reuse-values`, a release of an older chart lacks the value.
+*/}}
+{{- define "tidelog.addressSeconds" -}}
+{{ ternary .Values.dnsCacheSeconds 30 (hasKey .Values "dnsCacheSeconds") | int | add 10 }}
 {{- end }}

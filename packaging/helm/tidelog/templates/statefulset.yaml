@@ -5,6 +5,8 @@ metadata:
   name: {{ .Release.Name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "tidelog.labels" . | nindent 4 }}
+  annotations:
+    checksum/pod: {{ include "tidelog.pod" . | sha256sum | quote }}
 spec:
   serviceName: {{ .Release.Name }}
   replicas: {{ .Values.replicas }}
@@ -13,11 +15,27 @@ spec:
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   selector:
     matchLabels: {{- include "tidelog.selector" . | nindent 6 }}
-  template:
+  template: {{- include "tidelog.pod" . }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.storage.size }} }
+
+{{/* The template of the pods. Each change of it restarts them. */}}
+{{- define "tidelog.pod" }}
     metadata:
       labels: {{- merge (include "tidelog.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
-        checksum/settings: {{ include "tidelog.settings" . | sha256sum | quote }}
+        # Each revision has its own file. So a wrong setting reaches no pod that the update has not replaced.
+        tidelog/config.toml: {{ include "tidelog.settings" . | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -82,6 +100,7 @@ spec:
           image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/usr/bin/tidelogd]
+          args: ["--maintenance=$(NODES_IN_MAINTENANCE)"]
           env:
             - { name: TIDELOG_CONFIG, value: /etc/tidelog/settings/config.toml }
             - name: TIDELOG_NODE
@@ -90,6 +109,9 @@ spec:
             - name: TIDELOG_PEERS
               valueFrom:
                 configMapKeyRef: { name: {{ .Release.Name }}, key: peers }
+            - name: NODES_IN_MAINTENANCE
+              valueFrom:
+                configMapKeyRef: { name: {{ .Release.Name }}, key: maintenance }
             {{- if .Values.zones }}
             - name: TIDELOG_ZONE
               valueFrom:
@@ -122,9 +144,11 @@ spec:
             timeoutSeconds: 5
             periodSeconds: 10
             failureThreshold: 6
-          # Ready: all replicas of this node count, so the next pod may stop.
+          # Ready: all replicas of this node count, and clients know its new address. So the next pod may stop.
+          # Unlike `minReadySeconds`, the delay also holds up evictions.
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
+            initialDelaySeconds: {{ include "tidelog.addressSeconds" . }}
             timeoutSeconds: 5
             periodSeconds: 5
           resources: {{- toYaml .Values.resources | nindent 12 }}
@@ -163,7 +187,9 @@ spec:
             {{- end }}
       volumes:
         - name: settings
-          configMap: { name: {{ .Release.Name }} }
+          downwardAPI:
+            items:
+              - { path: config.toml, fieldRef: { fieldPath: "metadata.annotations['tidelog/config.toml']" } }
         # Mode 440.
         - name: nodes
           secret: { secretName: {{ .Values.tls.nodesSecret | default (print .Release.Name "-nodes") }}, defaultMode: 288 }
@@ -199,15 +225,4 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  volumeClaimTemplates:
-    - apiVersion: v1
-      kind: PersistentVolumeClaim
-      metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: { storage: {{ .Values.storage.size }} }
+{{- end }}

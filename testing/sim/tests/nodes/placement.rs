@@ -74,6 +74,24 @@ fn a_drained_node_hands_over_also_while_the_preferred_leader_is_down() {
     });
 }
 
+/// Regression: a restarted pod led again after 5 s, while clients still got its old address from DNS. Writes waited for 28 s.
+#[test]
+fn a_restarted_node_gets_its_leadership_back_only_after_the_delay() {
+    Cluster::new(2).with_ordered_messages().play(async |cluster| {
+        for node in &mut cluster.nodes {
+            node.leader_delay = Duration::from_secs(30);
+        }
+        let group = cluster.begin_settled().await;
+        let leads =
+            |all: &Cluster, number| all.node(number).status(group).is_some_and(|status| status.serves);
+        cluster.kill(1);
+        cluster.wait("another node leads", |all| leads(all, 0) || leads(all, 2)).await;
+        cluster.start(1).await;
+        cluster.throughout(Duration::from_secs(29), "the restarted node follows", |all| !leads(all, 1)).await;
+        cluster.wait("it leads again", |all| leads(all, 1)).await;
+    });
+}
+
 #[test]
 fn the_replicas_of_a_dead_node_are_rebuilt_only_after_the_time_that_was_set() {
     Cluster::of_size(3, 5).play(async |cluster| {

@@ -31,7 +31,7 @@ const RANGES: [(&str, &[&str]); 16] = [
     // The command line had E3402 first.
     ("broker/core/", &["E21", "E22", "E24", "E25", "E26", "E27", "E3402"]),
     ("broker/mirror/", &["E25"]),
-    ("frontends/", &["E21", "E22", "E26", "E27"]),
+    ("frontends/", &["E21", "E22", "E26", "E27", "E29"]),
     ("protocol/client/", &["E31"]),
     // The command line had these errors first, and no code ever changes.
     ("broker/operations/", &["E25", "E26", "E32", "E33", "E34", "E35"]),

@@ -11,7 +11,7 @@
 //!    (`crate::runtime::full_disks`), leaders are kept off it, its links are bad (`super::link_quality`), or it cannot read
 //!    some records, it transfers
 //!    the leadership. Otherwise it changes members or sends a report. At last it transfers the leadership to the preferred leader, once that node has
-//!    served and kept up for a while.
+//!    served and kept up for a while, and clients can know its address (`super::recent_starts`).
 //! 5. If this node leads the meta group, it proposes the next changes of the intent.
 //!
 //! Every step can be repeated, and is repeated until it has an effect. So the task stores no
@@ -39,6 +39,7 @@ use super::entry_repairs::EntryRepairs;
 use super::lost_replicas::LostReplicas;
 use super::meta_requests::ask_leader;
 use super::question::Question;
+use super::recent_starts::RecentStarts;
 use crate::placement::{self, Loads, StartAs, Step};
 use crate::runtime::executor::is_running;
 use crate::runtime::executor::watchdog::failures::note_attempt;
@@ -91,6 +92,7 @@ pub(in crate::runtime) struct State {
     acted: BTreeMap<GroupId, Acted>,
     /// Since when a group's preferred leader has kept up, if that is another node.
     kept_up: BTreeMap<GroupId, (NodeId, Duration)>,
+    recent_starts: RecentStarts,
     /// Whether the next pass must come soon, even if nothing changes.
     recheck_soon: bool,
     /// Running requests to the leader of the meta group.
@@ -101,6 +103,13 @@ pub(in crate::runtime) struct State {
     lost: LostReplicas,
     repairs: Repairs,
     entry_repairs: EntryRepairs,
+}
+
+impl State {
+    /// A node gets no leadership back within `leader_delay` after its start.
+    pub(in crate::runtime) fn new(leader_delay: Duration) -> Self {
+        Self { recent_starts: RecentStarts::new(leader_delay), ..Self::default() }
+    }
 }
 
 /// A step that this node has taken.
@@ -149,6 +158,7 @@ impl Membership {
     async fn run_pass(&mut self) {
         let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
         self.update_transport(&catalogue);
+        self.state.recent_starts.observe(&catalogue, self.node.clock().now());
         if self.node.is_retired() {
             return self.node.halt_retired_replicas();
         }
@@ -461,6 +471,7 @@ impl Membership {
             *since = (node, now);
         }
         if now.saturating_sub(since.1) >= KEPT_UP
+            && !self.state.recent_starts.contains(node, now)
             && *handed < HANDED_MAX
             && self.take_step(status, &Step::HandOver(node))
         {
