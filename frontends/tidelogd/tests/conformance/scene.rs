@@ -55,7 +55,7 @@ fn address(ports: &Ports, front_end: FrontEnd) -> SocketAddr {
     }
 }
 
-fn settings(ports: &Ports) -> [(&'static str, String); 7] {
+fn settings(ports: &Ports) -> [(&'static str, String); 8] {
     [
         ("base_port", ports.first().to_string()),
         ("kafka.listen", format!("admin={},users={}", port(ports, 2), address(ports, FrontEnd::Kafka))),
@@ -64,6 +64,7 @@ fn settings(ports: &Ports) -> [(&'static str, String); 7] {
         ("limits.memory", MEMORY_BYTES.to_string()),
         ("raft.prefill", "0".to_owned()),
         ("disk_reserve", "1MiB".to_owned()),
+        ("audit.create", "false".to_owned()),
     ]
 }
 
