@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::{ClusterConfig, ErrorReply, PassedTrial, Retry, typed};
 use tidelog_state::cluster::settings::{SettingsChange, Values, fit_into_entry, section_of};
 use tidelog_state::command::MetaCommand;
@@ -110,15 +111,12 @@ impl Settings<'_> {
         if passed.iter().any(|trial| trial.leaves_archive) {
             check_all_groups(&self.context.open()?.catalogue(), &passed)?;
         }
-        match self
-            .context
-            .change_catalogue(MetaCommand::ChangeSettings(SettingsChange::Set { token, values }))
-            .await
-        {
-            Ok(_) => Ok(()),
-            Err(error) if error.reply().retry == Retry::MayHaveCommitted => Err(error),
-            Err(error) => Err(as_incomplete(error)),
-        }
+        let set = MetaCommand::ChangeSettings(SettingsChange::Set { token, values });
+        self.context.change_catalogue(set).await.map(drop).map_err(|error| {
+            // Even a refusal may be that of a repetition, whose first attempt a new leader still commits.
+            tracing::warn!(%error, "the outcome of a change of the cluster settings is unknown");
+            ProposeError::MayHaveCommitted { group: GroupId::META }.into()
+        })
     }
 
     /// Each round asks all members, also those that have passed. That tells them that the trial goes on.
