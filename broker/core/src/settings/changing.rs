@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_archive::Objects;
 use tidelog_archive::remote::shared_probe;
+use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::{ClusterConfig, ErrorReply, PassedTrial, Retry, typed};
 use tidelog_state::cluster::settings::{SettingsChange, Values, fit_into_entry, section_of};
 use tidelog_state::command::MetaCommand;
@@ -120,15 +121,12 @@ impl Settings<'_> {
         if passed.iter().any(|trial| trial.leaves_archive) {
             check_all_groups(&self.context.open()?.catalogue(), &passed)?;
         }
-        match self
-            .context
-            .change_catalogue(MetaCommand::ChangeSettings(SettingsChange::Set { token, values }))
-            .await
-        {
-            Ok(_) => Ok(()),
-            Err(error) if error.reply().retry == Retry::MayHaveCommitted => Err(error),
-            Err(error) => Err(as_incomplete(error)),
-        }
+        let set = MetaCommand::ChangeSettings(SettingsChange::Set { token, values });
+        self.context.change_catalogue(set).await.map(drop).map_err(|error| {
+            // Even a refusal may be that of a repetition, whose first attempt a new leader still commits.
+            tracing::warn!(%error, "the outcome of a change of the cluster settings is unknown");
+            ProposeError::MayHaveCommitted { group: GroupId::META }.into()
+        })
     }
 
     /// Stores the object that each node must find in a new directory. Returns its store.
