@@ -146,13 +146,17 @@ fn a_directory_that_the_nodes_do_not_share_is_refused() {
 /// Regression: all reports ended together, so the restore was "verified" without the later records.
 #[test]
 fn a_restore_from_an_archive_that_the_cluster_has_left_does_not_succeed() {
-    let (_store, url) = store();
+    let (store, url) = store();
     let cluster = Cluster::configured(1, &format!("[archive]\nurl = {url:?}\n"));
     cluster.create("flights", &[]);
     cluster.send("flights", &flights());
     cluster.wait_for(&["backup"], "a backup", |backup| backup["error"].is_null());
 
+    // The store is down during the change.
+    let away = store.path().with_extension("away");
+    std::fs::rename(store.path(), &away).unwrap();
     change(&cluster, &["set", "archive.url="]);
+    std::fs::rename(&away, store.path()).unwrap();
 
     let new = Cluster::of(1);
     new.wait_for(&["restore", "--from", &url], "a doubt", |restored| {

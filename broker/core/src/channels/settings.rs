@@ -367,13 +367,12 @@ fn parsed(setting: Setting, text: &str) -> Result<Value, BrokerError> {
     setting.parse(text).ok_or_else(|| refused(setting, text, &setting.allowed()))
 }
 
-/// Whether these settings remove no record of the audit log that is younger than a day. The archive has those that the local
-/// limits remove.
+/// Whether these settings remove no record of the audit log that is younger than a day. With a local limit, only the archive
+/// would have some records. Nobody may trim those, so a lost archive could not be replaced.
 fn suits_audit_log(settings: &Settings) -> bool {
     const DAY_MS: i64 = 86_400_000;
     settings.iter().all(|(setting, value)| match setting {
         Setting::RetentionMs => matches!(value, Value::Number(-1 | DAY_MS..)),
-        Setting::LocalRetentionMs | Setting::LocalRetentionBytes => true,
         _ => false,
     })
 }

@@ -119,6 +119,7 @@ async fn not_even_an_administrator_writes_trims_or_deletes_the_audit_log() {
         channels.set_partitions(AUDIT_CHANNEL, 3).await.err(),
         channels.change_settings(AUDIT_CHANNEL, &set("retention.bytes", "1"), false).await.err(),
         channels.change_settings(AUDIT_CHANNEL, &set("retention.ms", "1"), false).await.err(),
+        channels.change_settings(AUDIT_CHANNEL, &set("local.retention.ms", "1"), false).await.err(),
         channels.change_settings(AUDIT_CHANNEL, &set("cleanup.policy", "compact"), false).await.err(),
     ];
     assert!(refused.iter().all(|error| *error == Some(BrokerError::AuditLogProtected)), "{refused:?}");

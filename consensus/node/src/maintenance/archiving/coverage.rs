@@ -34,6 +34,8 @@ const BREAK_MS: i64 = 25_000;
 const PATIENCE_MS: i64 = 75_000;
 /// All nodes apply a change of the archive within this time, in ms.
 const DEPARTURE_MS: i64 = 5_000;
+/// A node tries for an hour to mark the archive that it has left.
+const DEPARTURE_ATTEMPTS: u32 = 360;
 /// Applied indexes of one group that wait for their checkpoint.
 const WAITING_MAX: usize = 16;
 
@@ -121,10 +123,16 @@ impl Reporter {
             () = node.archive_replaced(&link) => {}
             () = self.keep_reporting() => {}
         }
-        if node.archive_url().is_none_or(|url| url != link.config.url)
-            && let Err(error) = self.report_departure().await
-        {
-            tracing::debug!(%error, "cannot store the last coverage report");
+        // An outage of the store is a common reason to leave it.
+        for attempt in 0..DEPARTURE_ATTEMPTS {
+            if node.archive_url().is_some_and(|url| url == link.config.url) {
+                return;
+            }
+            let Err(error) = self.report_departure().await else { return };
+            if attempt == 0 {
+                tracing::warn!(%error, "cannot mark the previous archive as left; a restore from it may not say that it lacks newer records");
+            }
+            node.executor().sleep(REPORT_EVERY).await;
         }
     }
 
