@@ -7,6 +7,8 @@ from system.harness.processes import SECONDS_MAX, until
 from system.mirror.sites import numbered
 
 FIRST = numbered("first", 3)
+# The tests take each segment that they find for one of the copy.
+ONE_LOG = {"audit_create": "false"}
 
 
 def without_checkpoints(site):
@@ -24,7 +26,7 @@ def last_segment(site):
 def test_a_restore_takes_the_copies_behind_the_newest_checkpoint(source, new_site):
     """Regression: their leader epochs are below that of the checkpoint, so they counted as a discarded history."""
     (archive := source.folder / "archive").mkdir()
-    standby = new_site().begin(archive_url=archive.as_uri(), checkpoint_seconds=1)
+    standby = new_site().begin(archive_url=archive.as_uri(), checkpoint_seconds=1, **ONE_LOG)
     source.create("orders", "--set", "segment.ms=1000")
     source.write("orders", FIRST)
     standby.follow("old", source, topics="orders")
@@ -47,7 +49,7 @@ def test_a_restore_takes_the_copies_behind_the_newest_checkpoint(source, new_sit
 
 def test_an_import_notices_that_a_power_cut_has_taken_a_part_of_an_entry(source, new_site):
     """Regression: the first frame of an entry counted for all of its batches."""
-    standby = new_site().begin(checkpoint_seconds=86400)
+    standby = new_site().begin(checkpoint_seconds=86400, **ONE_LOG)
     source.create("orders")
     for value in FIRST:
         source.write("orders", [value])
@@ -63,7 +65,7 @@ def test_an_import_notices_that_a_power_cut_has_taken_a_part_of_an_entry(source,
 
 def test_recoveries_keep_the_records_behind_a_failover(source, new_site):
     """Regression: they counted as copies after a lost failover. A rebuild skipped those that only the raft log had."""
-    standby = new_site().begin(checkpoint_seconds=86400)
+    standby = new_site().begin(checkpoint_seconds=86400, **ONE_LOG)
     source.create("orders")
     source.write("orders", FIRST)
     standby.follow("old", source, topics="orders")
