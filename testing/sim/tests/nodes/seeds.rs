@@ -26,7 +26,7 @@ fn runs_are_not_empty_and_their_summary_counts_what_has_happened() {
     assert_eq!(summary.encrypted, seeds / 2);
     let (acknowledged, crashes) = (summary.coverage.of(Seen::Acknowledged), summary.crashes);
     assert!(
-        acknowledged > sized(125, 500) && crashes > sized(2, 20),
+        acknowledged > sized(125, 500) && crashes > sized(5, 20),
         "{acknowledged} acknowledged, {crashes} crashes"
     );
     assert!(!summary.pairs.never().contains(&("cursors", "network.message_lost")));
