@@ -26,7 +26,7 @@ objects of this release, which do not exist before the installation.
 {{- range $node.volumeMounts }}
 {{- if hasKey $volumes .name }}{{ $mounts = append $mounts . }}{{ end }}
 {{- end }}
-# Helm 4.2 would take the end of an earlier Pod of the same name for a failure of the new one. A Job has no such end.
+# Not a Pod: Helm 4.2 would take the end of an earlier one for a failure of the new one (findings/helm-old-hook-pod.sh).
 apiVersion: batch/v1
 kind: Job
 metadata:
