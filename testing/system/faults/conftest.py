@@ -8,17 +8,18 @@ For each fault:
    If the fault needs a person, the doctor must say so, and the test plays that person first.
 4. The verdict is healthy, the alert has ended, and the acknowledged records are there.
 
-Each test has its own network and mount namespaces. So its ports are fixed, and it may mount disks and drop packets.
-It needs root, because the nodes of `machines.py` run as another user.
+Each test has a network of its own. So its ports are fixed, and it may drop packets. It needs root.
 """
 
 import contextlib
 import glob
+import itertools
 import json
 import os
 import pty
 import re
 import shlex
+import shutil
 
 import pytest
 
@@ -26,12 +27,13 @@ from system.faults.machines import Machines
 from system.harness.cluster import Cluster
 from system.harness.kafka import compare
 from system.harness.namespaces import namespace
-from system.harness.processes import SECONDS_MAX, attempt, run, until
+from system.harness.processes import SECONDS_MAX, attempt, until
 from system.harness.prometheus import Prometheus
 
 RECORDS = 2000
 EXIT_CODES = {"healthy": 0, "unknown": 3, "degraded": 4, "unavailable": 5, "data_lost": 6}
 COMMANDS_MAX = 10
+CONFIRMATION = "accept the loss"
 GIVES_UP = r"channel (delete|trim)|replace-node.*--force|--join"
 # The doctor has other commands for a cluster of `tidelog up`.
 also_local = pytest.mark.parametrize("cluster", [Machines, Cluster], ids=["systemd", "up"], indirect=True)
@@ -40,9 +42,9 @@ also_local = pytest.mark.parametrize("cluster", [Machines, Cluster], ids=["syste
 @pytest.fixture
 def cluster(request, new_sandbox, programs):
     with new_sandbox(getattr(request, "param", Machines), programs) as cluster:
-        cluster.enter_context(namespace("net"))
-        cluster.enter_context(namespace("mnt"))
-        run("mount", "-t", "tmpfs", "shm", "/dev/shm")
+        # The machines have the network of their lab.
+        if not isinstance(cluster, Machines):
+            cluster.enter_context(namespace("net"))
         yield cluster
 
 
@@ -54,7 +56,7 @@ def operator(cluster):
 class Operator:
     def __init__(self, cluster):
         # `sent` has the acknowledged records of each channel.
-        self.cluster, self.sent, self.commands = cluster, {}, []
+        self.cluster, self.sent, self.commands, self.shells = cluster, {}, [], itertools.count()
 
     def start(self, *options, nodes=3, settings=()):
         """Starts the nodes, and fills the channel `orders`."""
@@ -80,11 +82,12 @@ class Operator:
         """Returns the file with the seconds by which the node's clock is wrong."""
         libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
         assert libraries, "Debian's package `faketime` is not installed"
-        clock = self.cluster.node(node) / "clock"
+        shutil.copy(libraries[0], self.cluster.machines[node].path("opt/faketime.so"))
+        clock = self.cluster.machines[node].path("opt/clock")
         clock.write_text("+0")
-        self.cluster.give_to_service(clock)
-        false = {"FAKETIME_TIMESTAMP_FILE": "clock", "FAKETIME_CACHE_DURATION": 1, "FAKETIME_DONT_FAKE_MONOTONIC": 1}
-        self.cluster.set_variables(node, false | {"LD_PRELOAD": libraries[0]})
+        false = {"TIMESTAMP_FILE": "/opt/clock", "CACHE_DURATION": 1, "DONT_FAKE_MONOTONIC": 1}
+        variables = {f"FAKETIME_{name}": value for name, value in false.items()}
+        self.cluster.set_variables(node, variables | {"LD_PRELOAD": "/opt/faketime.so"})
         self.cluster.restart(node)
         self.wait_for_quiet()
         return clock
@@ -128,7 +131,7 @@ class Operator:
 
     def doctor(self, host=None, user="root"):
         if host:
-            done = attempt(*self.cluster.site.on(host), f"sudo -u {user} tidelog --json doctor --quick")
+            done = attempt("ssh", host, f"sudo -u {user} tidelog --json doctor --quick")
         else:
             done = self.cluster.attempt("--json", "doctor")
         with open(self.cluster.folder / "doctor.log", "a") as log:
@@ -178,9 +181,11 @@ class Operator:
             self.commands.append(command)
         assert len(self.commands) <= COMMANDS_MAX, "the commands do not help"
         keyboard, terminal = pty.openpty()
-        os.write(keyboard, b"accept the loss\n")
-        line = self.cluster.site.on(host) if host else ["sh", "-c"]
-        shell = self.cluster.spawn("shell", *line, command, stdin=terminal, cwd="/", env=self.cluster.variables)
+        line, name = ["ssh", "-t", host] if host else ["sh", "-c"], f"shell-{next(self.shells)}"
+        shell = self.cluster.spawn(name, *line, command, stdin=terminal, cwd="/", env=self.cluster.variables)
+        # An earlier `ssh` of the command would take what is typed ahead.
+        until("a question, or the end", lambda: shell.poll() is not None or CONFIRMATION in shell.output())
+        os.write(keyboard, f"{CONFIRMATION}\n".encode())
         code = shell.wait(SECONDS_MAX)
         os.close(keyboard)
         os.close(terminal)

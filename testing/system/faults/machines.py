@@ -1,17 +1,14 @@
-"""A cluster of `tidelog cluster init`, whose nodes run as the user `tidelog` on machines of their own.
+"""A cluster of `tidelog cluster init`, whose nodes run under systemd on the machines of a lab.
 
-The process of the test is the administrator's computer. It must have its own network and mount namespaces.
+The process of the test is the administrator's computer. It reaches the machines with `ssh`, and has `sudo` there.
 """
 
-import os
-import shlex
 import shutil
 from pathlib import Path
 
-from system.faults.site import SERVICE_ID, Site
 from system.harness.cluster import Cluster, configure
-from system.harness.namespaces import Network
-from system.harness.processes import ROOT, in_parallel, run
+from system.harness.lab import SSH_CONFIG, Lab, address
+from system.harness.processes import in_parallel, run, until
 
 DATA = "/var/lib/tidelog/data"
 # A second listener, for tests that speak the protocol themselves.
@@ -20,24 +17,40 @@ ANONYMOUS = {
     "TIDELOG_KAFKA_ALLOW_PLAINTEXT": "true",
     "TIDELOG_ACCESS_ADMINS": "client:admin,anonymous",
 }
+# The only change to the unit. Otherwise systemd would heal a killed node before the doctor sees it.
+STAY_DOWN = "[Service]\nRestart=no\n"
 
 
 class Machines(Cluster):
     def prepare(self, nodes):
-        """Creates the machines, and installs the package and the bundles."""
-        for folder in map(Path, ["/run/netns", "/etc/netns"]):
-            folder.mkdir(exist_ok=True)
-            run("mount", "-t", "tmpfs", "names", folder)
-        self.hosts = [f"{name}.example.com" for name in "abcd"[:nodes]]
-        self.network = Network(self, "faults", nodes, self.hosts)
-        run("mount", "--bind", f"/etc/netns/{self.network.namespace(1)}/hosts", "/etc/hosts")
-        self.site = Site(self.network, self.folder, self.programs, ROOT / "packaging/tidelog.service")
-        self.variables |= {"PATH": f"{self.folder}/bin:{os.environ['PATH']}", "XDG_CONFIG_HOME": str(self.folder)}
+        """Boots the machines, and installs the programs and the bundles."""
+        self.lab, self.hosts = Lab(self), [f"{name}.example.com" for name in "abcd"[:nodes]]
+        self.lab.add_programs(self.programs)
+        self.lab.add_names({host: address(node + 1) for node, host in enumerate(self.hosts)})
+        self.machines = [self.lab.machine(node + 1, host) for node, host in enumerate(self.hosts)]
+        self.variables["XDG_CONFIG_HOME"] = str(self.folder)
+        self.prepare_ssh()
         self.run("cluster", "init", "--hosts", ",".join(self.hosts), "--dir", self.dir, "--name", "faults")
-        self.admin = {node: f"{self.network.address(node + 1)}:7404" for node in range(nodes)}
-        self.servers = f"{self.network.address(1)}:9093"
-        for node, host in enumerate(self.hosts):
-            self.on(node, f"tidelog cluster install {shlex.quote(f'{self.dir}/bundles/{host}.tar')}")
+        self.admin = {node: f"{machine.address}:7404" for node, machine in enumerate(self.machines)}
+        self.servers = f"{self.machines[0].address}:9093"
+        in_parallel(self.install_node, self.machines)
+
+    def prepare_ssh(self):
+        """In the mount namespace of the lab, `ssh` has only the key and the settings of the test."""
+        key, config = self.folder / "admin", self.folder / "ssh_config"
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
+        shutil.copy(key.with_suffix(".pub"), self.lab.share)
+        config.write_text(f'{SSH_CONFIG}IdentityFile "{key}"\nIdentityAgent none\nUserKnownHostsFile /dev/null\n')
+        run("mount", "--bind", config, "/etc/ssh/ssh_config")
+        if (own := Path("~root/.ssh").expanduser()).exists():
+            run("mount", "-t", "tmpfs", "empty", own)
+
+    def install_node(self, machine):
+        machine.write("etc/systemd/system/tidelog.service.d/stay-down.conf", STAY_DOWN)
+        machine.install()
+        machine.add_administrator()
+        shutil.copy(self.dir / f"bundles/{machine.name}.tar", machine.path("root/bundle.tar"))
+        machine.run("tidelog", "cluster", "install", "/root/bundle.tar")
 
     def start(self, nodes, settings):
         if not self.hosts:
@@ -47,7 +60,7 @@ class Machines(Cluster):
         self.up()
 
     def on(self, node, script):
-        return self.site.run(script, self.hosts[node])
+        return self.machines[node].shell(script)
 
     def up(self):
         in_parallel(lambda node: self.on(node, "systemctl start tidelog"), self.admin)
@@ -57,6 +70,13 @@ class Machines(Cluster):
 
     def restart(self, node, *_):
         self.on(node, "systemctl restart tidelog")
+
+    def signal(self, number, *nodes):
+        in_parallel(lambda node: self.on(node, f"systemctl kill --kill-whom=main --signal={number} tidelog"), nodes)
+
+    def kill(self, *nodes):
+        self.signal("KILL", *nodes)
+        until("failed units", lambda: all(self.machines[node].unit("ActiveState") == "failed" for node in nodes))
 
     def set_variables(self, node, variables):
         """They count from the next start on."""
@@ -68,17 +88,11 @@ class Machines(Cluster):
         chain = "type filter hook input priority 0; " + "".join(f"{rule} drop; " for rule in rules)
         self.on(node, f"nft 'flush ruleset; table inet faults {{ chain in {{ {chain}}}; }}'")
 
-    def give_to_service(self, path):
-        shutil.chown(path, SERVICE_ID, SERVICE_ID)
-
     def foreign_files(self, node):
         return self.on(node, "find /var/lib/tidelog ! -user tidelog -o ! -group tidelog").split()
 
     def etc(self, node):
-        return self.folder / self.hosts[node] / "etc/tidelog"
+        return self.machines[node].path("etc/tidelog")
 
     def node(self, node):
-        return self.folder / self.hosts[node] / "lib/tidelog"
-
-    def pid(self, node):
-        return int(self.node(node).with_suffix(".pid").read_text())
+        return self.machines[node].path("var/lib/tidelog")

@@ -13,7 +13,7 @@ from system.faults.conftest import also_local
 from system.faults.machines import ANONYMOUS, Machines
 from system.harness.kafka import Connection, text
 from system.harness.namespaces import namespace
-from system.harness.processes import run, until
+from system.harness.processes import until
 
 OFFSET_COMMIT, API_VERSIONS = 8, 18
 # A worker that rejects one job.
@@ -74,7 +74,7 @@ def test_process_frozen(cluster, operator):
 def test_directory_deleted(cluster, operator):
     operator.start()
     # The node runs, and must notice that by itself.
-    cluster.data(2).rename(cluster.folder / "deleted")
+    cluster.data(2).rename(cluster.node(2) / "deleted")
     operator.heals("node_down")
 
 
@@ -198,8 +198,7 @@ def test_kafka_certificate_expires(cluster, operator):
 def test_store_unreachable(cluster, operator):
     cluster.prepare(1)
     store, elsewhere = cluster.node(0) / "store", cluster.node(0) / "elsewhere"
-    store.mkdir()
-    cluster.give_to_service(store)
+    cluster.on(0, "sudo -u tidelog mkdir /var/lib/tidelog/store")
     operator.start(nodes=1, settings={"archive.url": "file:///var/lib/tidelog/store"})
     store.rename(elsewhere)
     operator.send("orders")
@@ -209,12 +208,11 @@ def test_store_unreachable(cluster, operator):
 
 def test_disk_filling(cluster, operator):
     cluster.prepare(3)
-    run("mount", "-t", "tmpfs", "-o", "size=100g,mode=700", "disk", cluster.node(1))
-    cluster.give_to_service(cluster.node(1))
+    cluster.on(1, "mount -t tmpfs -o size=100g,mode=700,uid=tidelog,gid=tidelog disk /var/lib/tidelog")
     operator.start()
-    run("mount", "-o", f"remount,size={shutil.disk_usage(cluster.node(1)).used + (100 << 20)}", cluster.node(1))
+    cluster.on(1, f"mount -o remount,size={shutil.disk_usage(cluster.node(1)).used + (100 << 20)} /var/lib/tidelog")
     with operator.needs_person("disk_filling"):
-        run("mount", "-o", "remount,size=100g", cluster.node(1))
+        cluster.on(1, "mount -o remount,size=100g /var/lib/tidelog")
 
 
 def test_link_broken(cluster, operator):
@@ -293,7 +291,7 @@ def test_too_many_connections(cluster, operator):
 def test_port_taken(cluster, operator):
     operator.start()
     cluster.kill(2)
-    with namespace("net", f"/run/netns/{cluster.network.namespace(3)}"):
+    with namespace("net", f"/proc/{cluster.machines[2].process.pid}/ns/net"):
         other = cluster.own(socket.socket(type=socket.SOCK_DGRAM))
     other.bind(("0.0.0.0", 7400))
     with operator.needs_person("node_down", cluster.hosts[2]):

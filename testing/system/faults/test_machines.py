@@ -11,15 +11,16 @@ from system.harness.processes import until
 def test_own_machine(cluster, operator):
     """Regression: without a profile, the doctor called a healthy node degraded, and `health` failed."""
     operator.start()
+    machine = cluster.machines[0]
     for user in "root", "tidelog":
         cluster.on(0, f"sudo -u {user} tidelog health --wait 60")
         until("nothing is found", lambda: not operator.doctor(cluster.hosts[0], user))
-    stranger = cluster.site.attempt("sudo -u 65534 tidelog health", cluster.hosts[0])
+    stranger = machine.attempt("sudo", "-u", "nobody", "tidelog", "health")
     assert stranger.returncode == 2 and "E3460" in stranger.stdout
-    assert "E3201" in cluster.site.attempt("tidelog channel delete orders", cluster.hosts[0]).stdout
+    assert "E3201" in machine.attempt("tidelog", "channel", "delete", "orders").stdout
 
     cluster.kill(0)
-    until("a verdict of the others", lambda: cluster.site.attempt("tidelog health", cluster.hosts[0]).returncode == 4)
+    until("a verdict of the others", lambda: machine.attempt("tidelog", "health").returncode == 4)
     operator.follow(operator.doctor(cluster.hosts[0]), cluster.hosts[0])
     assert operator.commands == ["sudo systemctl start tidelog"]
     operator.recover("node_down", None)

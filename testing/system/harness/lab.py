@@ -11,14 +11,13 @@ These rules keep the machines away from the host. `boot.sh` has those for /proc,
 `HOSTS_CACHE` names another folder for the downloads and the disks of the machines. It must not be on an overlay.
 """
 
-import contextlib
 import os
 import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 
-from system.harness import install
+from system.harness import cgroups, install
 from system.harness.namespaces import namespace
 from system.harness.processes import ROOT, Process, attempt, output_of, run, until
 
@@ -46,6 +45,13 @@ systemd-sysusers /share/packaging/tidelog.sysusers
 install -d -g tidelog -m 750 /etc/tidelog
 install -d -o tidelog -g tidelog -m 700 /var/lib/tidelog
 """
+ADMINISTRATOR = """
+useradd --create-home --shell /bin/bash --password '*' admin
+echo 'admin ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/admin
+install -D --owner admin /share/admin.pub ~admin/.ssh/authorized_keys
+"""
+# For the computer of that administrator.
+SSH_CONFIG = "User admin\nStrictHostKeyChecking accept-new\nLogLevel ERROR\n"
 
 
 def address(number):
@@ -67,7 +73,7 @@ class Lab:
         self.sandbox, self.system = sandbox, debian()
         self.tools = install.conda(CACHE / "tools", *TOOLS.split()).parent if has_tools else ""
         self.folder = Path(sandbox.enter_context(tempfile.TemporaryDirectory(prefix="lab-", dir=CACHE)))
-        self.share = self.folder / "share"
+        self.share, self.cgroups = self.folder / "share", cgroups.own_cgroups()
         sandbox.callback(os.umask, os.umask(0o022))
         shutil.copytree(ROOT / "packaging", self.share / "packaging")
         self.join_network()
@@ -96,39 +102,16 @@ class Lab:
         for name in "tidelog", "tidelogd":
             run("strip", "-o", self.share / "bin" / name, programs / name)
 
+    def add_controllers(self):
+        """The machines that boot later can limit processors and memory. With cgroup v1, they always can."""
+        if cgroups.is_v2():
+            self.sandbox.enter_context(cgroups.passing_controllers_on(self.cgroups[""]))
+
     def machine(self, number, name=None):
         """Boots a new machine."""
         machine = self.sandbox.own(Machine(self, number, name or f"machine-{number}"))
         machine.boot()
         return machine
-
-
-class Cgroups:
-    """A child of our own cgroup in each hierarchy."""
-
-    def __init__(self, name):
-        top, self.folders = Path("/sys/fs/cgroup"), []
-        unified = top if (top / "cgroup.controllers").exists() else top / "unified"
-        for line in Path("/proc/self/cgroup").read_text().splitlines():
-            _, controllers, own = line.split(":", 2)
-            parent = (top / controllers.removeprefix("name=") if controllers else unified) / own[1:]
-            (parent / name).mkdir()
-            self.folders.append(parent / name)
-            if controllers == "cpuset":
-                for file in "cpuset.cpus", "cpuset.mems":
-                    (parent / name / file).write_text((parent / file).read_text())
-
-    def enter(self):
-        for folder in self.folders:
-            (folder / "cgroup.procs").write_text("0")
-
-    def remove(self):
-        """Returns whether all are gone. A cgroup stays while it has a process."""
-        for top in self.folders:
-            for folder, _, _ in os.walk(top, topdown=False):
-                with contextlib.suppress(OSError):
-                    os.rmdir(folder)
-        return not any(folder.exists() for folder in self.folders)
 
 
 class Machine:
@@ -143,7 +126,7 @@ class Machine:
 
     def boot(self):
         """Returns when systemd has started the enabled units, or has failed to."""
-        lab, self.cgroups = self.lab, Cgroups(f"tidelog-{self.lab.folder.name}-{self.number}")
+        lab, self.cgroups = self.lab, cgroups.Cgroups(self.lab.cgroups, f"tidelog-{self.lab.folder.name}-{self.number}")
         # The machine also ends if the test is killed.
         unshare = ["setpriv", "--pdeathsig=KILL", "unshare", *(f"--{kind}" for kind in NAMESPACES), "--kill-child"]
         boot = [Path(__file__).with_name("boot.sh"), lab.system, lab.tools, lab.share, self.address]
@@ -157,6 +140,7 @@ class Machine:
     def connect(self):
         ours, its = Path("/proc/thread-self/ns/net"), Path(f"/proc/{self.process.pid}/ns/net")
         until("the network of the machine", lambda: self.process.check() or its.readlink() != ours.readlink())
+        self.cgroups.release(self.process.pid)
         # The same hardware address at each boot, because the other machines remember it.
         peer = ["peer", "name", "eth0", "address", f"02:00:00:00:00:0{self.number}", "netns", self.process.pid]
         run("ip", "link", "add", f"port{self.number}", "up", "master", "lan", "type", "veth", *peer)
@@ -222,3 +206,7 @@ class Machine:
             return self.shell(INSTALL)
         shutil.copy(package, self.path("tidelog.deb"))
         return self.run("dpkg", "--install", "/tidelog.deb")
+
+    def add_administrator(self):
+        """The user `admin` logs in with the key of /share/admin.pub, and may use `sudo`."""
+        self.shell(ADMINISTRATOR)

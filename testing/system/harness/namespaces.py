@@ -39,10 +39,10 @@ def namespace(kind, path=None):
 class Network:
     """`count` machines, until the end of `sandbox`. `name` has at most 10 characters."""
 
-    def __init__(self, sandbox, name, count, hosts=None):
+    def __init__(self, sandbox, name, count):
         assert len(name) <= 10 and count <= MACHINES_MAX
         self.name, self.machines, self.bridge = name, range(1, count + 1), f"{name}-br"
-        self.hosts = hosts or [f"{name}{i}" for i in self.machines]
+        self.hosts = [f"{name}{i}" for i in self.machines]
         self.last_bytes = {i: i for i in self.machines}
         sandbox.own(self).close()
         used, first = run("ip", "-4", "address"), zlib.crc32(name.encode())

@@ -14,8 +14,8 @@ ROOT = Path(__file__).resolve().parents[3]
 MIB = 1 << 20
 # Longest wait for a condition.
 SECONDS_MAX = 120
-# In a sandbox: those of processes, of nodes, and of the services of machines.
-LOGS = ["*.log", "*/node-*/log", "*/lib/*.log"]
+# In a sandbox: those of processes and machines, and of nodes.
+LOGS = ["*.log", "*/node-*/log"]
 
 
 def poll(condition, seconds=SECONDS_MAX, pause_max=0.3):

@@ -11,7 +11,7 @@ import urllib.parse
 
 import pytest
 
-from system.harness.lab import Lab, address
+from system.harness.lab import SSH_CONFIG, Lab, address
 from system.harness.network import get
 from system.harness.processes import ROOT, during, output_of, until
 
@@ -22,12 +22,6 @@ A, B, C, D, SPARE, DESK = HOSTS = [f"{name}.example.com" for name in ["a", "b", 
 NUMBERS = {A: 1, B: 2, C: 3, D: 4, SPARE: 5, DESK: 8}
 # The networks of the page, and ours. The desk is a client, and no node.
 NETWORKS = {"10.0.1.0/24": "10.77.0.0/29", "10.0.0.0/8": "10.77.0.0/28"}
-ADMINISTRATOR = """
-useradd --create-home --shell /bin/bash --password '*' admin
-echo 'admin ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/admin
-install -D --owner admin /share/admin.pub ~admin/.ssh/authorized_keys
-"""
-SSH = "User admin\nStrictHostKeyChecking accept-new\nLogLevel ERROR\n"
 # The unit of 0.2 gave up after so many starts.
 OLD_START_LIMIT = 30
 
@@ -51,11 +45,11 @@ class Site:
     def __init__(self, lab, package):
         lab.add_names({host: address(number) for host, number in NUMBERS.items()})
         self.machines = {host: lab.machine(number, host) for host, number in NUMBERS.items()}
-        self.machines[DESK].write("root/.ssh/config", SSH)
+        self.machines[DESK].write("root/.ssh/config", SSH_CONFIG)
         self.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519 && cp .ssh/id_ed25519.pub /share/admin.pub")
         for machine in self.machines.values():
             machine.install(package)
-            machine.shell(ADMINISTRATOR)
+            machine.add_administrator()
 
     def attempt(self, script, host=DESK, given=""):
         return self.machines[host].attempt("bash", "-e", "-o", "pipefail", "-c", f"cd\n{script}", given=given)

@@ -73,7 +73,12 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::new("kafka-differences", format!("kafka-differences --seed {seed}")).needs(JAVA),
         Step::task("kafka-suite").needs(&[debian::PYTHON, debian::NPM]).needs(debian::LIBRDKAFKA_BUILD),
         Step::task("mirror").needs(JAVA).needs(&[debian::NPM]),
-        Step::task("faults").needs(NAMESPACES).needs(&[debian::PROMETHEUS, debian::FAKETIME, debian::KCAT]),
+        Step::task("faults").needs(debian::MACHINES).needs(&[
+            debian::PROMETHEUS,
+            debian::FAKETIME,
+            debian::KCAT,
+            debian::SSH,
+        ]),
         Step::new("file-systems", format!("file-systems --seed {seed}")).needs(debian::FILE_SYSTEMS),
         Step::task("monitoring").needs(&[debian::PYTHON, debian::PROMETHEUS]),
         Step::task("console").needs(&[debian::PYTHON, debian::CHROMIUM, debian::NPM, debian::KCAT]),

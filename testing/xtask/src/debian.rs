@@ -31,6 +31,7 @@ pub(crate) const OPENSSL: Package = package("openssl", "command -v openssl");
 pub(crate) const PERF: Package = package("linux-perf", "command -v perf");
 pub(crate) const PROMETHEUS: Package = package("prometheus", "command -v prometheus && command -v promtool");
 pub(crate) const PYTHON: Package = package("python3-venv", "python3 -c 'import ensurepip'");
+pub(crate) const SSH: Package = package("openssh-client", "command -v ssh && command -v ssh-keygen");
 pub(crate) const VALGRIND: Package = package("valgrind", "command -v valgrind && command -v vgdb");
 
 /// What the build of librdkafka and its tests needs.

@@ -60,7 +60,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("kafka-suite", Kind::Parallel(5), "kafka/test_librdkafka.py", "run librdkafka's own tests"),
     task("mirror", Kind::Parallel(4), "mirror", "move clients between two clusters; --quick only the story of the gate"),
     task("encryption", Kind::Serial, "encryption", "enable, rotate and retire keys, and search all files; --quick for the gate"),
-    task("faults", Kind::Isolated(4), "faults", "provoke faults; verdict, alerts and doctor must see and heal them"),
+    task("faults", Kind::Parallel(4), "faults", "provoke faults; verdict, alerts and doctor must see and heal them"),
     task("file-systems", Kind::Isolated(3), "disks", "cut the power of ext4, XFS and btrfs, and fail, damage and fill them"),
     task("monitoring", Kind::Serial, "monitoring/test_queries.py monitoring/test_traces.py", "check alerts, dashboard and traces"),
     task("console", Kind::Serial, "console", "test the console in headless Chromium, and save screenshots"),
