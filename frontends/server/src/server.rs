@@ -45,3 +45,14 @@ use error::ServerError;
 fn random() -> Result<u128, ServerError> {
     SystemRandom.number().map_err(|source| ServerError::System { action: "draw a random number", source })
 }
+
+/// Runs `work` on a thread that may block. On a thread of the runtime, a file that hangs would stop other tasks too: those
+/// that serve clients, and the one that reports to systemd.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ServerError> + Send + 'static,
+) -> Result<T, ServerError> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(error) => Err(ServerError::System { action: "use the files of the node", source: error.into() }),
+    })
+}

@@ -74,15 +74,16 @@ def test_it_keeps_running_during_an_upgrade_and_stops_cleanly(machine):
 
 
 def test_its_start_may_take_longer_than_the_timeout(machine):
-    """A slow key service holds the start for longer than TimeoutStartSec, as a long recovery does."""
-    slow = "TIDELOG_ENCRYPTION_KEY_COMMAND=sleep 600\nTIDELOG_ENCRYPTION_KEY_COMMAND_SECONDS=60\n"
-    machine.write("etc/tidelog/environment", slow)
+    """A pipe in the place of a file holds the start for longer than TimeoutStartSec, as a long recovery does."""
+    file = machine.path("var/lib/tidelog/data/tls/ca.pem")
+    file.rename(file.with_suffix(".kept"))
+    machine.run("mkfifo", "--mode=644", "/var/lib/tidelog/data/tls/ca.pem")
     machine.run("systemctl", "start", "--no-block", "tidelog")
     until("the start", lambda: machine.unit("MainPID") != "0")
     stays(machine, "activating")
     kill(machine, "SIGKILL")
     machine.run("systemctl", "stop", "tidelog")
-    machine.path("etc/tidelog/environment").unlink()
+    file.with_suffix(".kept").replace(file)
 
 
 def test_the_first_of_three_empty_machines_waits_for_the_others(machine):

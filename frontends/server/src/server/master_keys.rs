@@ -15,12 +15,14 @@ use tidelog_broker::Broker;
 use tidelog_engine::encryption::{KeySource, MasterKeys};
 use tokio::sync::watch;
 
+use super::blocking;
 use super::error::ServerError;
 use crate::config::Settings;
 
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
 /// The source of a node's master keys.
+#[derive(Clone)]
 pub(super) struct Loader {
     source: Option<KeySource>,
 }
@@ -44,14 +46,10 @@ impl Loader {
         Ok(Self { source })
     }
 
-    /// The keys. There is none without a source.
-    pub(super) async fn load(&self) -> Result<MasterKeys, ServerError> {
-        let Some(source) = self.source.clone() else { return Ok(MasterKeys::default()) };
-        let loaded = tokio::task::spawn_blocking(move || source.load()).await;
-        Ok(loaded.map_err(|error| ServerError::System {
-            action: "load the master keys",
-            source: error.into(),
-        })??)
+    /// The keys. There is none without a source. Blocks on a file or a command.
+    pub(super) fn load(&self) -> Result<MasterKeys, ServerError> {
+        let Some(source) = &self.source else { return Ok(MasterKeys::default()) };
+        Ok(source.load()?)
     }
 
     /// Loads the keys again and again, until the node stops. Handles also a reload that was asked for before this call.
@@ -64,8 +62,9 @@ impl Loader {
                     () = tokio::time::sleep(LOOK_EVERY) => false,
                 };
                 if is_asked || is_file || !is_loaded {
-                    is_loaded =
-                        broker.reload_master_keys(self.load().await.map_err(|error| error.to_string()));
+                    let loader = self.clone();
+                    let keys = blocking(move || loader.load()).await;
+                    is_loaded = broker.reload_master_keys(keys.map_err(|error| error.to_string()));
                 }
             }
         };

@@ -80,9 +80,14 @@ impl ProfileWriter {
             let nodes = self.members(&catalogue.borrow_and_update());
             if nodes != self.profile.nodes {
                 self.profile.nodes = nodes;
-                if let Err(error) = self.write() {
-                    tracing::warn!("the client profile does not name every member: {error}");
-                }
+                let writing = super::blocking(move || {
+                    if let Err(error) = self.write() {
+                        tracing::warn!("the client profile does not name every member: {error}");
+                    }
+                    Ok(self)
+                });
+                let Ok(writer) = writing.await else { return };
+                self = writer;
             }
             if catalogue.changed().await.is_err() {
                 return;

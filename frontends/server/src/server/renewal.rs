@@ -26,6 +26,7 @@ use tidelog_wire::address::Host;
 use tidelog_wire::ids::{NodeId, TimestampMs};
 use tokio::sync::watch;
 
+use super::blocking;
 use super::credentials::{self, PemPaths};
 use super::error::ServerError;
 use super::host_certificates::{self, HostFiles, Unfit};
@@ -106,7 +107,7 @@ enum Trigger {
 
 impl Renewal {
     /// Checks the files until the node stops. Handles also a reload that was asked for before this call.
-    pub(super) async fn run(self, mut reloads: watch::Receiver<()>) {
+    pub(super) async fn run(mut self, mut reloads: watch::Receiver<()>) {
         let mut complaints: Vec<Option<Complaint>> = vec![None; self.renewed.len()];
         let mut warned = Vec::new();
         while !self.broker.is_stopping() {
@@ -115,9 +116,14 @@ impl Renewal {
                 Ok(()) = reloads.changed() => Trigger::Reload,
                 () = tokio::time::sleep(LOOK_EVERY) => Trigger::Timer,
             };
-            for (renewed, complaint) in self.renewed.iter().zip(&mut complaints) {
-                *complaint = self.check(renewed, trigger, complaint.take());
-            }
+            let checking = blocking(move || {
+                for (renewed, complaint) in self.renewed.iter().zip(&mut complaints) {
+                    *complaint = self.check(renewed, trigger, complaint.take());
+                }
+                Ok((self, complaints))
+            });
+            let Ok(checked) = checking.await else { return };
+            (self, complaints) = checked;
         }
     }
 

@@ -5,8 +5,10 @@
 //! 3. Recover and join the cluster.
 //! 4. Start the other front-ends.
 //! 5. Write `addresses.json`. Its existence tells other programs that the node accepts clients.
+//!
+//! Each step that uses files runs through `blocking`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +45,7 @@ use super::renewal::{Renewal, Renewed};
 use super::run::{FrontEnds, Plan, Serving, Signals};
 use super::services::Services;
 use super::sources::SourceFiles;
-use super::{access, directory, limits, notices};
+use super::{access, blocking, directory, limits, notices};
 use crate::Host;
 use crate::config::{Configuration, Settings, StartMode};
 use crate::front_end::{Bound, catching};
@@ -125,9 +127,14 @@ pub(super) async fn start(
 ) -> Result<(Serving, Result<(), ServerError>), ServerError> {
     let Plan { configuration, capacity, .. } = plan;
     let settings = &configuration.settings;
-    let keys = Loader::new(settings)?;
-    let mut prepared = prepare(configuration, plan.mode, keys.load().await?)?;
-    access::warn_of_others(settings, &prepared.paths.key);
+    let (own, mode) = (Arc::clone(configuration), plan.mode);
+    let (keys, mut prepared) = blocking(move || {
+        let keys = Loader::new(&own.settings)?;
+        let prepared = prepare(&own, mode, keys.load()?)?;
+        access::warn_of_others(&own.settings, &prepared.paths.key);
+        Ok((keys, prepared))
+    })
+    .await?;
     let wanted = configuration.endpoints();
     let (addresses, bound) = match again {
         Some(start) => {
@@ -141,7 +148,9 @@ pub(super) async fn start(
 
     let metrics = Arc::new(NodeMetrics::default());
     let broker = new_broker(settings, capacity, Arc::clone(&metrics));
-    let (services, oidc) = Services::attach(configuration, &broker)?;
+    let (own, served) = (Arc::clone(configuration), Arc::clone(&broker));
+    let ((services, oidc), archive) =
+        blocking(move || Ok((Services::attach(&own, &served)?, archive(&own.settings)?))).await?;
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     if let Some(credentials) = &prepared.admin_credentials {
         broker.access().attach_admin_certificate(credentials.clone());
@@ -180,7 +189,8 @@ pub(super) async fn start(
     let (early, late): (Vec<_>, Vec<_>) = bound.into_iter().partition(|bound| bound.serves_during_recovery);
     early.into_iter().try_for_each(|bound| serve(&mut front_ends, bound))?;
 
-    let config = node_config(configuration, capacity.memory, &prepared, &host.addresses, metrics, fatal)?;
+    let config =
+        node_config(configuration, capacity.memory, &prepared, &host.addresses, archive, metrics, fatal)?;
     signals.enter(Phase::Recovering(Arc::downgrade(&broker)));
     let backup_seed = random_u64()?;
     let handle = Node::start(config).await?;
@@ -207,12 +217,15 @@ pub(super) async fn start(
     let served = late.into_iter().try_for_each(|bound| serve(&mut serving.front_ends, bound));
     // A front-end may have ended during the recovery.
     let served = served.and_then(|()| serving.front_ends.check());
-    let opened = served.and_then(|()| open(&mut serving, &host, prepared, signals));
+    let opened = match served {
+        Ok(()) => open(&mut serving, &host, prepared, signals).await,
+        Err(error) => Err(error),
+    };
     Ok((serving, opened))
 }
 
 /// The last steps: tells the program and other processes that the node accepts clients.
-fn open(
+async fn open(
     serving: &mut Serving,
     host: &Host,
     prepared: Prepared,
@@ -226,7 +239,9 @@ fn open(
     let unexpected = |error| BrokerError::Unexpected { outcome: format!("{error}") }.to_string();
     let session =
         Arc::new(clients.open_own().map_err(|error| ServerError::Failed { reason: unexpected(error) })?);
-    announce(configuration, &serving.handle, addresses, &prepared)?;
+    let (own, handle, endpoints) = (Arc::clone(configuration), serving.handle.clone(), addresses.clone());
+    let prepared =
+        blocking(move || announce(&own, &handle, &endpoints, &prepared).map(|()| prepared)).await?;
     let renewal = renewal(configuration, prepared, addresses, &serving.broker);
     serving.tasks.spawn(renewal.run(signals.reloads.clone()).boxed());
     signals.enter(Phase::Running {
@@ -302,7 +317,10 @@ fn renewal(
 /// little longer.
 pub(super) async fn released(data_dir: &Path) -> Result<(), ServerError> {
     let deadline = tokio::time::Instant::now() + RELEASED_WITHIN;
-    while let Err(LockError::Held { .. }) = lock::take(&OsStorage, data_dir) {
+    let is_held = |path: PathBuf| {
+        blocking(move || Ok(matches!(lock::take(&OsStorage, &path), Err(LockError::Held { .. }))))
+    };
+    while is_held(data_dir.to_owned()).await? {
         if tokio::time::Instant::now() >= deadline {
             return Err(ServerError::StillInUse {
                 path: data_dir.to_owned(),
@@ -360,6 +378,7 @@ fn node_config(
     memory: MemoryLimit,
     prepared: &Prepared,
     endpoints: &Addresses,
+    archive: Option<ArchiveConfig>,
     metrics: Arc<NodeMetrics>,
     fatal: Fatal,
 ) -> Result<NodeConfig, ServerError> {
@@ -403,7 +422,7 @@ fn node_config(
         observer: None,
         connector: None,
         metrics,
-        archive: archive(settings)?,
+        archive,
         encryption: Encryption {
             master_keys: prepared.master_keys.clone(),
             required: settings.encryption_required,

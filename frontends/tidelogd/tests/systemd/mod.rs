@@ -3,21 +3,30 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::process::Signal;
 use tidelog_tls::Authority;
 use tidelog_wire::ids::{ClusterId, NodeId};
 use tokio::net::UnixDatagram;
 
 use crate::cluster::{Ports, Process, TIMEOUT, Tuning, program, run};
 
-/// Starts node 0 of two. The other one never starts.
+/// Starts node 0 of two. The other one never starts. It has one processor, so one thread runs all its tasks.
 fn first_of_two(folder: &Path, ports: &Ports, flags: &[&str]) -> Process {
     let authority = Authority::create(ClusterId(0xabc)).unwrap();
     let pair = authority.issue_node(NodeId(0)).unwrap();
     for (name, text) in [("ca.pem", authority.cert_pem()), ("n.pem", &pair.cert), ("n.key", &pair.key)] {
-        std::fs::write(folder.join(name), text).unwrap();
+        if !folder.join(name).exists() {
+            std::fs::write(folder.join(name), text).unwrap();
+        }
     }
     let port = ports.first();
-    let mut command = Command::new(program("tidelogd"));
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let (_, allowed) = status.split_once("Cpus_allowed_list:").unwrap();
+    let mut command = Command::new("taskset");
+    command
+        .args(["--cpu-list", allowed.trim().split(['-', ',', '\n']).next().unwrap()])
+        .arg(program("tidelogd"));
     Tuning::Failovers.apply(&mut command);
     command
         .args(["--data-dir", "data", "--tls-ca", "ca.pem", "--tls-cert", "n.pem", "--tls-key", "n.key"])
@@ -30,14 +39,9 @@ fn first_of_two(folder: &Path, ports: &Ports, flags: &[&str]) -> Process {
     Process::spawn(&mut command).unwrap()
 }
 
-/// Receives messages until the node has said that it is ready, then three times that it is alive, and `status`.
-async fn ready_and_alive(systemd: &UnixDatagram, status: &str) {
+/// Receives messages until they are complete.
+async fn receive(systemd: &UnixDatagram, is_complete: impl Fn(&[String]) -> bool) -> Vec<String> {
     let mut received: Vec<String> = Vec::new();
-    let is_complete = |received: &[String]| {
-        let after_ready = received.iter().skip_while(|message| *message != "READY=1");
-        after_ready.filter(|message| *message == "WATCHDOG=1").count() >= 3
-            && received.iter().any(|message| message.starts_with(status))
-    };
     let receiving = async {
         while !is_complete(&received) {
             let mut message = [0; 1024];
@@ -47,6 +51,58 @@ async fn ready_and_alive(systemd: &UnixDatagram, status: &str) {
     };
     let outcome = tokio::time::timeout(TIMEOUT, receiving).await;
     assert!(outcome.is_ok(), "{received:?}");
+    received
+}
+
+fn times_alive(received: &[String]) -> usize {
+    received.iter().filter(|message| *message == "WATCHDOG=1").count()
+}
+
+/// Receives messages until the node has said that it is ready, then three times that it is alive, and `status`.
+async fn ready_and_alive(systemd: &UnixDatagram, status: &str) {
+    let is_complete = |received: &[String]| {
+        let ready = received.iter().position(|message| message == "READY=1");
+        ready.is_some_and(|ready| times_alive(&received[ready..]) >= 3)
+            && received.iter().any(|message| message.starts_with(status))
+    };
+    receive(systemd, is_complete).await;
+}
+
+/// Creates a file that nobody can open: a pipe without a writer.
+fn hanging_file(path: &Path) {
+    mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).unwrap();
+}
+
+/// Regression: the start read files on the thread that also reports to systemd. So systemd ended a node with a slow disk after
+/// its timeout, again and again.
+#[tokio::test]
+async fn a_start_that_waits_for_a_file_asks_systemd_for_more_time() {
+    let oidc = ["--oidc-issuer", "pods", "--oidc-audience", "tidelog", "--oidc-jwks-file", "keys.json"];
+    for name in ["ca.pem", "keys.json"] {
+        let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+        let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
+        hanging_file(&folder.path().join(name));
+        let _node = first_of_two(folder.path(), &ports, &oidc);
+
+        let asks = |message: &&String| message.starts_with("EXTEND_TIMEOUT_USEC=");
+        let received = receive(&systemd, |received| received.iter().filter(asks).count() >= 3).await;
+        assert!(!received.iter().any(|message| message == "READY=1"), "{name}: {received:?}");
+    }
+}
+
+/// Regression: a running node read its certificates again on a thread that serves clients. If a file hung, so did the node.
+#[tokio::test]
+async fn a_node_stays_alive_while_a_reload_waits_for_a_file() {
+    let (folder, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
+    let systemd = UnixDatagram::bind(folder.path().join("notify")).unwrap();
+    let node = first_of_two(folder.path(), &ports, &["--bootstrap"]);
+    ready_and_alive(&systemd, "STATUS=not ready: ").await;
+
+    std::fs::remove_file(folder.path().join("ca.pem")).unwrap();
+    hanging_file(&folder.path().join("ca.pem"));
+    node.signal(Signal::HUP).unwrap();
+
+    receive(&systemd, |received| times_alive(received) >= 3).await;
 }
 
 #[tokio::test]
