@@ -37,5 +37,5 @@ pub mod runtime;
 mod test_transactions;
 pub mod unsafe_recovery;
 
-pub use maintenance::stricter::StricterLimits;
+pub use maintenance::stricter::{LimitsInArchive, StricterLimits};
 pub use node::Node;

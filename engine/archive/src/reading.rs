@@ -400,6 +400,32 @@ impl ArchiveReader {
         Ok(shared.fetcher.manifest(segment).await?.appended.first)
     }
 
+    /// The segments that have these `offsets`, in order. They may overlap. Usually needs no request.
+    ///
+    /// # Errors
+    /// As [`ArchiveReader::read`]. It also fails if the archive lacks one of the `offsets`.
+    pub async fn segments(
+        &self,
+        log: LogId,
+        offsets: Range<Offset>,
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        let (shared, before) = (&self.shared, self.before.as_ref());
+        let listing = shared.listings.get(&shared.archive, log, before, offsets.end).await?;
+        if let Some(missing) = listing.first_missing(offsets.clone()) {
+            return Err(listing.lacks(log, before, missing));
+        }
+        let has_some = |segment: &ArchivedSegment| segment.end > offsets.start && segment.base < offsets.end;
+        Ok(listing.segments.iter().copied().filter(has_some).collect())
+    }
+
+    /// The manifest of a segment. The reader remembers the last ones.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`], [`ArchiveError::Manifest`]: it cannot be read, or is damaged.
+    pub async fn manifest(&self, segment: &ArchivedSegment) -> Result<Arc<Manifest>, ArchiveError> {
+        self.shared.fetcher.manifest(segment).await
+    }
+
     /// Without a `time`, searches for the largest one.
     async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> SearchResult {
         match self.shared.search(log, self.before.as_ref(), offsets.clone(), time).await {

@@ -1,7 +1,10 @@
 //! Finds the channels in which a change could destroy something. It changes nothing.
 //!
 //! It compares the effective settings before and after the change. So a default counts only for the channels that inherit it,
-//! and a reset counts if it uncovers a stricter default.
+//! and a reset counts if it uncovers a stricter default. Only this module knows which settings can destroy something.
+//!
+//! The other settings destroy nothing. The archive keeps what the local limits remove. `max.compaction.lag.ms`, the dirty ratio
+//! and the ends of segments only hasten a removal that was allowed already.
 //!
 //! Not here: counting the records (`crate::monitoring`).
 
@@ -60,7 +63,7 @@ pub(crate) fn setting_changes(set: &[(String, String)], reset: &[String]) -> BTr
     reset.chain(set.iter().map(|(name, value)| (name.clone(), SettingChange::Set(value.clone())))).collect()
 }
 
-/// The channels that get stricter limits, compaction or more partitions.
+/// The channels that get stricter limits, stricter compaction or more partitions.
 pub(crate) fn affected<'a>(
     catalogue: &'a Catalogue,
     change: &ProposedChange,
@@ -90,7 +93,8 @@ fn compare<'a>(
     let channel = before.1;
     let old = before.0.settings(channel);
     let new = after.0.settings(after.1);
-    let is_shorter = |ms: &u64| old.limit(Setting::DeleteUnusedMs).is_none_or(|old| *ms < old);
+    let shorter = |setting| new.limit(setting).filter(|ms| old.limit(setting).is_none_or(|old| *ms < old));
+    let stays_compacted = old.compacts() && new.compacts();
     let is_mirrored = before.0.mirrored_by(channel.generation).is_some();
     let preview = ChannelPreview {
         name: channel.name.clone(),
@@ -99,13 +103,13 @@ fn compare<'a>(
         more_partitions: partitions.filter(|count| *count > channel.partitions()),
         was_compacted: old.compacts(),
         is_compacted: new.compacts(),
-        unused_ms: new.limit(Setting::DeleteUnusedMs).filter(|ms| is_shorter(ms) && !is_mirrored),
+        unused_ms: shorter(Setting::DeleteUnusedMs).filter(|_| !is_mirrored),
+        compaction_lag_ms: shorter(Setting::MinCompactionLagMs).filter(|_| stays_compacted),
+        tombstones_ms: shorter(Setting::DeleteRetentionMs).filter(|_| stays_compacted),
         ..ChannelPreview::default()
     };
     let limits = StricterLimits::between(before, after);
-    let is_affected = limits != StricterLimits::default()
-        || preview.more_partitions.is_some()
-        || preview.unused_ms.is_some()
-        || preview.is_compacted && !preview.was_compacted;
+    let is_affected =
+        limits != StricterLimits::default() || preview.unused_ms.is_some() || preview.affects_any_record();
     is_affected.then_some(Affected { channel, limits, preview })
 }

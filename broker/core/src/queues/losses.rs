@@ -4,15 +4,16 @@
 //! those that it has not reached. So the leader reads the delivery times of a channel with delays, from the first record that a
 //! queue needs. A record that is young now is lost too if it reaches the new age before its delivery time.
 //!
-//! The reads have a deadline. The records behind it count as unexamined, never as safe.
+//! The reads, also those from the archive, have a deadline. The records behind it count as unexamined, never as safe.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use tidelog_archive::{ArchiveError, ArchiveReader};
 use tidelog_engine::log::LogReader;
 use tidelog_messages::protocol::{Isolation, Losses};
-use tidelog_node::StricterLimits;
 use tidelog_node::runtime::NodeHandle;
+use tidelog_node::{LimitsInArchive, StricterLimits};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{Due, Queue, QueueKey, Span};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
@@ -28,7 +29,10 @@ use crate::effects::Deadline;
 pub(crate) struct Cut {
     pub(crate) log: LogId,
     pub(crate) group: GroupId,
+    pub(crate) reader: LogReader,
     pub(crate) limits: StricterLimits,
+    /// Set while the archive has yet to say whether `first_kept` is higher.
+    pub(crate) in_archive: Option<LimitsInArchive>,
     /// The log start.
     pub(crate) start: Offset,
     /// The limits keep the records from here on.
@@ -68,43 +72,58 @@ impl Backlog {
 }
 
 impl WorkQueues<'_> {
-    /// What a log loses by a cut. `None` if it is no longer open here.
+    /// The log of a cut, and what it loses. `None` if it is no longer open here.
     pub(crate) async fn losses(
         self,
         handle: &NodeHandle,
         catalogue: &Catalogue,
-        cut: &Cut,
+        mut cut: Cut,
         deadline: Deadline,
-    ) -> Option<Losses> {
-        let backlogs = backlogs(handle, catalogue, cut)?;
+    ) -> Option<(LogId, Losses)> {
+        Box::pin(self.cut_in_archive(&mut cut, deadline)).await;
+        let backlogs = backlogs(handle, catalogue, &cut)?;
         let mut losses = Losses {
             stored: length(cut.start..cut.end),
             records: length(cut.start..cut.first_kept),
             jobs: backlogs.iter().map(|backlog| backlog.jobs).fold(0, u64::saturating_add),
             ..Losses::default()
         };
-        let mut unknown_from = if cut.limits.needs_archive() { cut.first_kept } else { cut.local_start };
+        let (mut on_nodes, mut archived) = (Range::default(), Range::default());
         if catalogue.channel_of(cut.log.generation)?.settings.delays() {
             let needed =
                 backlogs.iter().map(|backlog| backlog.start).min().unwrap_or_default().max(cut.start);
             let end = if cut.limits.age_ms.is_some() { cut.end } else { cut.first_kept };
-            let mut unread = needed.max(cut.local_start)..end;
+            on_nodes = needed.max(cut.local_start)..end;
+            archived = needed..end.min(cut.local_start);
+        }
+        for unread in [&mut on_nodes, &mut archived] {
             // Each page has at least one offset.
-            while !unread.is_empty() {
-                let page = Box::pin(self.losses_of_page(handle, cut, &backlogs, unread.clone()));
+            while unread.start < unread.end {
+                let page = Box::pin(self.losses_of_page(handle, &cut, &backlogs, unread.clone(), deadline));
                 let Some((found, next)) = self.context.effects().by(deadline, page).await.flatten() else {
                     break;
                 };
                 losses = losses.plus(found);
                 unread.start = next;
             }
-            losses.unexamined = length(unread);
-            if needed < end {
-                unknown_from = unknown_from.min(needed);
-            }
         }
-        losses.unexamined = losses.unexamined.saturating_add(length(unknown_from..cut.local_start));
-        Some(losses)
+        if cut.in_archive.is_some() {
+            let start = if archived.is_empty() { cut.first_kept } else { archived.start.min(cut.first_kept) };
+            archived = start..cut.local_start;
+        }
+        losses.unexamined = length(on_nodes).saturating_add(length(archived));
+        Some((cut.log, losses))
+    }
+
+    /// Moves the cut beyond the archived records that the limits no longer keep. Changes nothing if the archive does not answer.
+    async fn cut_in_archive(self, cut: &mut Cut, deadline: Deadline) {
+        let Some(limits) = cut.in_archive else { return };
+        let (log, offsets) = (cut.log, cut.first_kept..cut.local_start);
+        let question =
+            move |archive: ArchiveReader| async move { limits.first_kept(&archive, log, offsets).await };
+        if let Ok(first_kept) = self.records().ask_archive(&cut.reader, deadline, question).await {
+            (cut.first_kept, cut.in_archive) = (first_kept, None);
+        }
     }
 
     /// The losses among the first of these `offsets`, and the next offset. `None` if they cannot be read now.
@@ -114,6 +133,7 @@ impl WorkQueues<'_> {
         cut: &Cut,
         backlogs: &[Backlog],
         offsets: Range<Offset>,
+        deadline: Deadline,
     ) -> Option<(Losses, Offset)> {
         let page = self.read_page(cut.log, Isolation::Uncommitted, offsets.start, Access::Sequential).await;
         let page = page.ok().filter(|page| page.next > offsets.start)?;
@@ -130,11 +150,20 @@ impl WorkQueues<'_> {
                 kept.push(due);
             }
         }
-        if let Some(age_ms) = cut.limits.age_ms.filter(|_| !kept.is_empty()) {
-            let reader = handle.reader(cut.log)?;
-            let counting =
-                self.context.effects().blocking(async move { expiring_early(&reader, &kept, age_ms) });
-            losses.delayed += counting.await.ok()??;
+        if let Some((age_ms, &(_, first))) = cut.limits.age_ms.zip(kept.first()) {
+            let (log, reader) = (cut.log, cut.reader.clone());
+            losses.delayed += if first < cut.local_start {
+                let question = move |archive| segment_ended(archive, log, first);
+                let ended = self.records().ask_archive(&cut.reader, deadline, question).await.ok()??;
+                let expiry = TimestampMs(ended.get().saturating_add_unsigned(age_ms));
+                wide(kept.iter().filter(|(due, _)| expiry < *due).count())
+            } else {
+                self.context
+                    .effects()
+                    .blocking(async move { expiring_early(&reader, &kept, age_ms) })
+                    .await
+                    .ok()??
+            };
         }
         Some((losses, page.next))
     }
@@ -155,6 +184,16 @@ fn backlogs(handle: &NodeHandle, catalogue: &Catalogue, cut: &Cut) -> Option<Vec
         })
     };
     active.map(backlog).collect()
+}
+
+/// The last append time of the archived segment with `offset`. Retention counts the age of all its records from then.
+async fn segment_ended(
+    archive: ArchiveReader,
+    log: LogId,
+    offset: Offset,
+) -> Result<Option<TimestampMs>, ArchiveError> {
+    let Some(segment) = archive.segments(log, offset..offset.plus(1)).await?.pop() else { return Ok(None) };
+    Ok(Some(archive.manifest(&segment).await?.appended.last))
 }
 
 /// How many of the `records`, in the order of their offsets, reach `age_ms` before their delivery time. May block on files.

@@ -65,7 +65,7 @@ impl Records<'_> {
     ///
     /// Reports records as lost only after a quorum has confirmed that the log still has them. A replica that lags may not
     /// know yet that retention has removed them.
-    pub(super) async fn ask_archive<T, F>(
+    pub(crate) async fn ask_archive<T, F>(
         self,
         reader: &LogReader,
         until: Deadline,

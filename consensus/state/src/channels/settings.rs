@@ -39,15 +39,6 @@ pub const RETENTION: [Setting; 6] = [
     Setting::LocalRetentionMs,
     Setting::LocalRetentionBytes,
 ];
-/// The settings whose change can destroy records. The local limits cannot, because the archive keeps what they remove.
-pub const DESTRUCTIVE: [Setting; 6] = [
-    Setting::RetentionMs,
-    Setting::RetentionBytes,
-    Setting::RetentionRecords,
-    Setting::RetentionFinished,
-    Setting::CleanupPolicy,
-    Setting::DeleteUnusedMs,
-];
 
 /// A segment has at most this part of the bytes that its log keeps, unless somebody has set its size.
 const SEGMENTS_KEPT: u64 = 8;

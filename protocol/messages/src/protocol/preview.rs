@@ -50,6 +50,10 @@ pub struct ChannelPreview {
     pub is_compacted: bool,
     /// Its new `delete.unused.ms`, if that is shorter.
     pub unused_ms: Option<u64>,
+    /// Its new `min.compaction.lag.ms`, if that is shorter and the channel stays compacted.
+    pub compaction_lag_ms: Option<u64>,
+    /// Its new `delete.retention.ms`, if that is shorter and the channel stays compacted.
+    pub tombstones_ms: Option<u64>,
 }
 
 /// What stricter limits remove from some logs. The numbers count offsets, and some offsets have no record.
@@ -63,7 +67,7 @@ pub struct Losses {
     pub jobs: u64,
     /// Records that the new limits remove before their delivery time, now or later.
     pub delayed: u64,
-    /// Records that may add to these numbers: only the archive has them, or the time did not suffice to read them.
+    /// Records that may add to these numbers: they could not be read in time, from the archive or from the disk.
     pub unexamined: u64,
 }
 
@@ -82,27 +86,30 @@ impl Losses {
 }
 
 impl ChannelPreview {
-    /// Whether compaction begins, and may find records.
+    /// Whether the change may harm any record of the channel: by compaction, or by more partitions.
     #[must_use]
-    pub const fn begins_compaction(&self) -> bool {
-        self.is_compacted && !self.was_compacted && self.may_have_records()
+    pub const fn affects_any_record(&self) -> bool {
+        let shortens = self.compaction_lag_ms.is_some() || self.tombstones_ms.is_some();
+        shortens || self.begins_compaction() || self.more_partitions.is_some()
     }
 
-    /// Its new number of partitions, if that may separate the new records of a key from older ones.
+    /// Whether compaction begins.
     #[must_use]
-    pub fn reorders_keys(&self) -> Option<u32> {
-        self.more_partitions.filter(|_| self.may_have_records())
+    pub const fn begins_compaction(&self) -> bool {
+        self.is_compacted && !self.was_compacted
     }
 
     /// Whether the change destroys something in the channel, or may.
     #[must_use]
-    pub fn is_at_risk(&self) -> bool {
+    pub const fn is_at_risk(&self) -> bool {
         let Losses { records, delayed, unexamined, .. } = self.losses;
         let removes = records > 0 || delayed > 0 || unexamined > 0 || self.unknown_partitions > 0;
-        removes || self.begins_compaction() || self.reorders_keys().is_some() || self.unused_ms.is_some()
+        removes || self.affects_any_record() && self.may_have_records() || self.unused_ms.is_some()
     }
 
-    const fn may_have_records(&self) -> bool {
+    /// Whether the channel has records, or that is unknown.
+    #[must_use]
+    pub const fn may_have_records(&self) -> bool {
         self.losses.stored > 0 || self.unknown_partitions > 0
     }
 }

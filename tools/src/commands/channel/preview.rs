@@ -8,11 +8,11 @@
 //!
 //! A cluster that does not answer neither prevents the change nor makes it look harmless.
 //!
-//! Not here: finding the losses. The nodes do that.
+//! Not here: which changes can destroy something, and finding the losses. The nodes do that.
 
 use serde_json::json;
 use tidelog_client::{ChangePreview, ChannelPreview, Client, ClientError, Losses, ProposedChange};
-use tidelog_state::channels::settings::{DESTRUCTIVE, Setting, with_unit};
+use tidelog_state::channels::settings::{Setting, with_unit};
 use tokio::time::{Duration, timeout};
 
 use crate::confirm::{self, Consent};
@@ -47,7 +47,7 @@ pub(super) async fn announce(
     change: ProposedChange,
     consent: Consent,
 ) -> Result<Option<ChangePreview>> {
-    if !can_destroy(&change) {
+    if change.partitions.is_none() && change.set.is_empty() && change.reset.is_empty() {
         return Ok(None);
     }
     let name = change.channel.clone();
@@ -76,12 +76,6 @@ pub(super) async fn announce(
         return Err(ClientError::ChannelChanged { channel: name }.into());
     }
     Ok(preview)
-}
-
-fn can_destroy(change: &ProposedChange) -> bool {
-    let names = change.set.iter().map(|(name, _)| name).chain(&change.reset);
-    let mut settings = names.filter_map(|name| Setting::named(name));
-    change.partitions.is_some() || settings.any(|setting| DESTRUCTIVE.contains(&setting))
 }
 
 /// One line for each risk, of at most `named_max` channels.
@@ -120,22 +114,44 @@ fn risks_of(channel: &ChannelPreview) -> Vec<String> {
     if unexamined > 0 {
         let count = counted(unexamined, "record");
         risks.push(format!(
-            "the losses may be higher: {count} not examined, in the archive or for lack of time"
+            "the losses may be higher: {count} not examined, because the archive or a disk has not answered in time"
         ));
     }
-    if channel.begins_compaction() {
-        risks.push("compaction removes all but the last record of each key, also unfinished jobs".to_owned());
+    if channel.may_have_records() {
+        risks.extend(risks_of_compaction(channel));
+        risks.extend(channel.more_partitions.map(|partitions| lost_order(channel, partitions)));
     }
     if let Some(ms) = channel.unused_ms {
-        let time = with_unit(Setting::DeleteUnusedMs.name(), &ms.to_string());
+        let time = time(Setting::DeleteUnusedMs, ms);
         risks.push(format!("the cluster deletes it with all records after {time} without use"));
     }
-    risks.extend(channel.reorders_keys().map(|partitions| lost_order(channel, partitions)));
     if channel.unknown_partitions > 0 {
         let ChannelPreview { unknown_partitions, partitions, .. } = channel;
         risks.push(format!("the losses of {unknown_partitions} of {partitions} partitions are unknown: no leader has answered"));
     }
     risks
+}
+
+fn risks_of_compaction(channel: &ChannelPreview) -> Vec<String> {
+    let mut risks = Vec::new();
+    if channel.begins_compaction() {
+        risks.push("compaction removes all but the last record of each key, also unfinished jobs".to_owned());
+    }
+    if let Some(ms) = channel.compaction_lag_ms {
+        let age = time(Setting::MinCompactionLagMs, ms);
+        risks.push(format!("compaction removes replaced records from an age of {age}, also unfinished jobs"));
+    }
+    if let Some(ms) = channel.tombstones_ms {
+        let time = time(Setting::DeleteRetentionMs, ms);
+        risks.push(format!(
+            "compaction removes tombstones after {time}: slower consumers and mirrors keep deleted keys"
+        ));
+    }
+    risks
+}
+
+fn time(setting: Setting, ms: u64) -> String {
+    with_unit(setting.name(), &ms.to_string())
 }
 
 fn lost_order(channel: &ChannelPreview, partitions: u32) -> String {

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{ChangePreview, ChannelPreview, Losses, ProposedChange, typed};
 use tidelog_node::StricterLimits;
@@ -22,8 +23,10 @@ use crate::queues::Cut;
 
 /// Longest wait for the part of a node.
 const PART_WITHIN: Duration = Duration::from_secs(3);
-/// A node reads no delivery time later than this after the request, so that its part is in time.
+/// A node reads no delivery time and no manifest later than this after the request, so that its part is in time.
 const READ_WITHIN: Duration = Duration::from_secs(2);
+/// Logs that a node examines at the same time.
+const LOGS_AT_ONCE: usize = 8;
 /// Most channels in an answer.
 const LISTED_MAX: usize = 1_000;
 
@@ -82,10 +85,18 @@ impl Monitoring<'_> {
             drop(turn);
             cuts
         });
+        // A slow archive must not use up the time of the logs that do not need it.
+        let cuts = cutting.await.map_err(|_| busy())?;
+        let (local, archived): (Vec<_>, Vec<_>) =
+            cuts.into_iter().partition(|cut| cut.start >= cut.local_start);
+        let mut waiting = local.into_iter().chain(archived).peekable();
         let mut all = Vec::new();
-        for cut in cutting.await.map_err(|_| busy())? {
-            let losses = self.queues().losses(handle, &catalogue, &cut, deadline).await;
-            all.extend(losses.map(|losses| (cut.log, losses)));
+        while waiting.peek().is_some() {
+            let mut some = Vec::new();
+            for cut in waiting.by_ref().take(LOGS_AT_ONCE) {
+                some.push(Box::pin(self.queues().losses(handle, &catalogue, cut, deadline)));
+            }
+            all.extend(join_all(some).await.into_iter().flatten());
         }
         Ok(all)
     }
@@ -95,8 +106,10 @@ impl Monitoring<'_> {
 fn cut(node: &NodeHandle, log: LogId, group: GroupId, limits: StricterLimits) -> Option<Cut> {
     let reader = node.reader(log)?;
     let start = node.log_start(log)?;
-    let first_kept = limits.first_kept(node, &reader).ok()?.max(start);
-    Some(Cut { log, group, limits, start, first_kept, local_start: reader.start(), end: reader.end() })
+    let (first_kept, in_archive) = limits.first_kept(node, &reader).ok()?;
+    let (first_kept, local_start, end) = (first_kept.max(start), reader.start(), reader.end());
+    let in_archive = in_archive.filter(|_| first_kept < local_start);
+    Some(Cut { log, group, reader, limits, in_archive, start, first_kept, local_start, end })
 }
 
 fn summed(

@@ -28,6 +28,8 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         was_compacted: true,
         is_compacted: false,
         unused_ms: Some(200),
+        compaction_lag_ms: Some(10),
+        tombstones_ms: Some(20),
     };
     let preview = ChangePreview { channels: vec![channel], unlisted: 5, unknown_partitions: 3 };
     vec![
