@@ -32,6 +32,8 @@ const LIST_EVERY: Duration = Duration::from_secs(3600);
 const SAVE_EVERY: Duration = Duration::from_secs(600);
 /// The metric with the age of the oldest part is updated at least this often.
 const PUBLISH_EVERY: Duration = Duration::from_secs(60);
+/// Longest rest after a slow read. The disk may have hung only once.
+const REST_MAX: Duration = Duration::from_secs(60);
 /// All of these are at most this part of the interval.
 const PART_OF_INTERVAL: u32 = 20;
 
@@ -45,7 +47,9 @@ pub(super) struct RegularScrubs {
 impl RegularScrubs {
     /// Scrubs that verify all data once in the interval of `tuning`.
     pub(super) fn new(node: NodeHandle, tuning: &NodeTuning) -> Self {
-        let (reader, interval) = (PartReader { node, pace: tuning.scrub_pace }, tuning.scrub_interval);
+        let interval = tuning.scrub_interval;
+        let rest_max = REST_MAX.min(interval / PART_OF_INTERVAL);
+        let reader = PartReader { node, pace: tuning.scrub_pace, rest_max };
         Self { reader, interval, schedule: Schedule::new(interval) }
     }
 

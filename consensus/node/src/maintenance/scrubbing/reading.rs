@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_engine::log::LogReader;
@@ -32,6 +33,8 @@ const PIECE_BYTES: u64 = 1 << 20;
 pub(super) struct PartReader {
     pub(super) node: NodeHandle,
     pub(super) pace: ScrubPace,
+    /// Longest rest after a slow read.
+    pub(super) rest_max: Duration,
 }
 
 impl PartReader {
@@ -63,7 +66,7 @@ impl PartReader {
         drop(turn);
         self.node.metrics().scrubbed_bytes.inc_by(bytes);
         let took = clock.now().saturating_sub(begun);
-        self.node.executor().sleep(rest(self.pace, bytes, took)).await;
+        self.node.executor().sleep(rest(self.pace, bytes, took, self.rest_max)).await;
         Ok(found)
     }
 

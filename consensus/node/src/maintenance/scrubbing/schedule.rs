@@ -150,10 +150,11 @@ fn pause(bytes: u64, all: u64, oldest: Duration, interval: Duration) -> Duration
     Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
 }
 
-/// The rest after `bytes` were read and verified in the time `took`.
-pub(super) fn rest(pace: ScrubPace, bytes: u64, took: Duration) -> Duration {
+/// The rest after `bytes` were read and verified in the time `took`. A slow read adds at most `slow_max`.
+pub(super) fn rest(pace: ScrubPace, bytes: u64, took: Duration, slow_max: Duration) -> Duration {
     let least = Duration::from_micros(bytes.saturating_mul(1_000_000) / pace.bytes_per_second_max.max(1));
-    least.max(took.saturating_mul(100) / pace.busy_percent_max.max(1)).saturating_sub(took)
+    let for_share = (took.saturating_mul(100) / pace.busy_percent_max.max(1)).saturating_sub(took);
+    least.saturating_sub(took).max(for_share.min(slow_max))
 }
 
 fn millis(time: Duration) -> i64 {
@@ -167,6 +168,7 @@ mod tests {
     use super::*;
 
     const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
+    const MINUTE: Duration = Duration::from_secs(60);
     const DAY: Duration = Duration::from_secs(86_400);
     const INTERVAL: Duration = Duration::from_secs(14 * 86_400);
     const GIB: u64 = 1 << 30;
@@ -190,13 +192,24 @@ mod tests {
     #[test]
     fn the_pace_has_an_upper_bound_in_bytes_and_in_time() {
         let (pace, fast) = (ScrubPace::default(), Duration::from_millis(1));
-        assert_eq!(rest(pace, 1 << 20, fast) + fast, Duration::from_micros(62_500), "16 MiB/s");
+        assert_eq!(rest(pace, 1 << 20, fast, MINUTE) + fast, Duration::from_micros(62_500), "16 MiB/s");
         let slow = Duration::from_millis(50);
-        assert_eq!(rest(pace, 1 << 20, slow) + slow, Duration::from_secs(1), "one twentieth of the time");
-        assert_eq!(rest(pace, 0, Duration::ZERO), Duration::ZERO);
+        assert_eq!(
+            rest(pace, 1 << 20, slow, MINUTE) + slow,
+            Duration::from_secs(1),
+            "one twentieth of the time"
+        );
+        assert_eq!(rest(pace, 0, Duration::ZERO, MINUTE), Duration::ZERO);
         let pace = ScrubPace { bytes_per_second_max: 100 << 20, busy_percent_max: 50 };
-        assert_eq!(rest(pace, 1 << 20, fast) + fast, Duration::from_millis(10));
-        assert_eq!(rest(pace, 1 << 20, slow), slow);
+        assert_eq!(rest(pace, 1 << 20, fast, MINUTE) + fast, Duration::from_millis(10));
+        assert_eq!(rest(pace, 1 << 20, slow, MINUTE), slow);
+    }
+
+    /// Regression: the rest was 19 times as long as the read, without a limit. After the disk had hung once, the node verified
+    /// nothing for longer than its interval.
+    #[test]
+    fn a_disk_that_hung_once_does_not_stop_the_scrubs() {
+        assert_eq!(rest(ScrubPace::default(), 1 << 20, DAY, MINUTE), MINUTE);
     }
 
     #[test]
