@@ -314,24 +314,35 @@ impl Channels<'_> {
         if let Err(mirrored) = crate::place::check_not_mirrored(&handle.catalogue(), log.generation) {
             return handle.log_start(log).filter(|start| to <= *start).ok_or(mirrored);
         }
-        self.context.check_change()?;
+        if handle.log_start(log).is_none_or(|start| to > start) || !self.context.has_recorded_trim(log, to) {
+            self.context.admit_changes(1).await?;
+        }
         handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
         let command = Command::Log { log, command: LogCommand::SetLogStart { start: to } };
         let outcome = handle.submit(group, command, self.context.limits().request).await;
-        let verb = match &outcome {
-            Ok(Outcome::LogStartSet { .. }) => Some("deleted"),
-            Err(ProposeError::MayHaveCommitted { .. }) => Some("may have deleted"),
-            _ => None,
-        };
-        if let Some(verb) = verb.filter(|_| to > before) {
-            let text = format!("{verb} the offsets {before}..{to} in {}", handle.describe_log(log));
-            self.context.record_event(EventKind::Trim, text).await;
+        if to > before && matches!(outcome, Err(ProposeError::MayHaveCommitted { .. })) {
+            let text = format!("may have deleted the offsets {before}..{to} in {}", handle.describe_log(log));
+            self.context.record_event(EventKind::Trim, text).await?;
         }
         match outcome? {
-            Outcome::LogStartSet { start } => Ok(start),
+            Outcome::LogStartSet { start } => self.record_trim(log, before, to).await.map(|()| start),
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }
+    }
+
+    /// Records a trim up to `to` of a log that began at `before`.
+    async fn record_trim(self, log: LogId, before: Offset, to: Offset) -> Result<(), BrokerError> {
+        let of = self.context.attached()?.describe_log(log);
+        if to > before {
+            let text = format!("deleted the offsets {before}..{to} in {of}");
+            self.context.record_event(EventKind::Trim, text).await?;
+        } else if !self.context.has_recorded_trim(log, to) {
+            let text = format!("asked to delete the offsets before {to} in {of}, which were gone");
+            self.context.record_repetition(EventKind::Trim, text).await?;
+        }
+        self.context.note_recorded_trim(log, to);
+        Ok(())
     }
 
     /// Returns a new id for an idempotent producer, from any node. Its first epoch is 0. Does not wait for an

@@ -88,8 +88,7 @@ pub use config::{
     Addresses, ArchiveConfig, BackupSchedule, GivenUp, NodeConfig, NodeTuning, ParallelApply, Reformat,
     ScrubPace, Start, StartError, WhenDiskFull, WriteBuffers,
 };
-pub use executor::watchdog::failures::BATCH_COMPACTION;
-pub(crate) use executor::watchdog::failures::note_attempt;
+pub use executor::watchdog::failures::{BATCH_COMPACTION, note_attempt};
 pub use executor::watchdog::{Pace, Stall, StallCause, Watchdog};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;

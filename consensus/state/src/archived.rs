@@ -20,6 +20,7 @@ use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
 use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, RaftIndex};
 
+use crate::audit::is_audit_log;
 use crate::channels::Channel;
 use crate::checkpoint::data::Positions;
 use crate::machine::catalogue::Catalogue;
@@ -175,6 +176,13 @@ impl ArchivedState {
         self.catalogue.iter().flat_map(Catalogue::channels).filter(|channel| channel.is_live())
     }
 
+    /// The channels of a backup for which [`is_wanted`] holds.
+    pub fn wanted_channels<'a>(&'a self, wanted: &'a [String]) -> impl Iterator<Item = &'a Channel> {
+        self.channels().filter(move |channel| {
+            self.catalogue.as_ref().is_some_and(|catalogue| is_wanted(catalogue, channel, wanted))
+        })
+    }
+
     /// The offsets of a log. If only the catalogue knows it, it has no records yet.
     #[must_use]
     pub fn extent(&self, log: LogId) -> Option<Extent> {
@@ -270,7 +278,7 @@ impl ArchivedState {
         stored: &BTreeMap<LogId, StoredLog>,
         wanted: &[String],
     ) -> Result<Vec<BackupLog>, ArchiveError> {
-        let channels: Vec<&Channel> = self.channels().filter(|channel| is_wanted(channel, wanted)).collect();
+        let channels: Vec<&Channel> = self.wanted_channels(wanted).collect();
         let mut logs = Vec::new();
         for channel in channels {
             for log in channel.logs().map(|(log, _)| log).collect::<Vec<_>>() {
@@ -287,8 +295,13 @@ impl ArchivedState {
     }
 }
 
-/// Whether a backup of the channels `wanted` has this one.
+/// Whether a backup of the channels `wanted` has this one. An empty list stands for all, but a lost audit log must not prevent their
+/// backup.
 #[must_use]
-pub fn is_wanted(channel: &Channel, wanted: &[String]) -> bool {
-    wanted.is_empty() || wanted.contains(&channel.name)
+pub fn is_wanted(catalogue: &Catalogue, channel: &Channel, wanted: &[String]) -> bool {
+    if !wanted.is_empty() {
+        return wanted.contains(&channel.name);
+    }
+    let is_abandoned = || channel.groups.iter().any(|group| catalogue.is_group_abandoned(*group));
+    !(is_audit_log(channel.generation) && is_abandoned())
 }

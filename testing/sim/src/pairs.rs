@@ -10,9 +10,11 @@ use crate::coverage::{Coverage, Seen};
 const FEATURES: &[(Name, Seen)] = &[
     ("added_partitions", Seen::PartitionsAdded),
     ("archive", Seen::OnlyArchived),
+    ("audit_log", Seen::ChangeAudited),
     ("backups", Seen::BackupRestored),
     ("changed_replicas", Seen::ReplicasChanged),
     ("changed_settings", Seen::SettingChanged),
+    ("cluster_settings", Seen::ClusterSettingChanged),
     ("compaction", Seen::CompactionBegun),
     ("consumer_groups", Seen::Committed),
     ("cursors", Seen::CursorSet),

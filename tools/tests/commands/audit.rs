@@ -119,3 +119,44 @@ fn logins_refusals_and_accesses_survive_a_stop_and_have_no_secret() {
     assert!(cluster.refused(1, &["channel", "delete", AUDIT_LOG]).contains("E2870"));
     assert!(!cluster.printed(&["channel", "list"]).0.contains(AUDIT_LOG));
 }
+
+/// Regression: one lost partition of the audit log made each backup of all channels fail. And the record of a backup had no address.
+#[test]
+fn a_lost_audit_log_blocks_no_backup_and_is_replaced() {
+    let store = tempfile::tempdir().unwrap();
+    let cluster = Cluster::with(4, &["--archive", &format!("file://{}", store.path().display())]);
+    cluster.down();
+    cluster.configure("audit.create = true");
+    cluster.up();
+    let describe = ["channel", "describe", AUDIT_LOG];
+    let lost = cluster.wait_for(&describe, "the audit log", |found| found["name"] == AUDIT_LOG)["generation"]
+        .clone();
+    cluster.create("early", &[]);
+    recorded(&cluster, |record| record["text"].to_string().contains("`early`"));
+    cluster.delete("early");
+
+    let data = |node: u64| cluster.dir().join(format!("node-{node}/data"));
+    let survivor = eventually("three replicas of the changes", || {
+        let lacking: Vec<u64> =
+            (0..4).filter(|node| !data(*node).join(format!("logs/{lost}/0")).exists()).collect();
+        lacking.first().copied().filter(|_| lacking.len() == 1)
+    });
+    cluster.down();
+    let mut recover = cluster.command(&["cluster", "recover", "--accept-loss", "--yes", "--data-dir"]);
+    recover.arg(data(survivor));
+    for node in (0..4).filter(|node| *node != survivor) {
+        recover.args(["--lost-node", &node.to_string()]);
+    }
+    assert!(recover.output().unwrap().status.success());
+    cluster.json(&["restart-node", "--dir", cluster.text(), "--node", &survivor.to_string()]);
+
+    cluster.create("orders", &[]);
+    cluster.json(&["backup", "--name", "after", "--wait-seconds", "30"]);
+    cluster.delete(AUDIT_LOG);
+    cluster.wait_for(&describe, "a new audit log", |found| {
+        found["name"] == AUDIT_LOG && found["generation"] != lost
+    });
+    let is_of_backup = |record: &Value| record["text"] == "backup `after` is complete, with 1 channel";
+    let records = recorded(&cluster, is_of_backup);
+    assert_eq!(records.iter().find(|record| is_of_backup(record)).unwrap()["address"], "127.0.0.1");
+}

@@ -47,7 +47,7 @@ impl<'a> ClusterAdmin<'a> {
         for step in hand_overs(handle) {
             if !dry_run && handle.leader(step.group) == Some(self.context.node()) {
                 handle.transfer(step.group, step.to, self.context.limits().request).await?;
-                self.context.record_request(EventKind::Leader, format!("rebalanced: {}", step.text)).await;
+                self.context.record_move(EventKind::Leader, format!("rebalanced: {}", step.text)).await;
             }
             leaders.push(step.text);
         }

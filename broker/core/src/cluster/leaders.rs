@@ -129,9 +129,7 @@ impl ClusterAdmin<'_> {
             return self.context.check_leads(handle, group);
         }
         handle.transfer(group, Some(to), self.context.limits().request).await?;
-        self.context
-            .record_request(EventKind::Leader, format!("handed group {group} over to node {to}"))
-            .await;
+        self.context.record_move(EventKind::Leader, format!("handed group {group} over to node {to}")).await;
         Ok(())
     }
 }

@@ -81,7 +81,7 @@ impl ClusterAdmin<'_> {
                     return Err(BrokerError::Unsafe { node, reason: refusal.to_string() });
                 }
             }
-            self.context.record_request(EventKind::Member, format!("moved a vote off node {node}")).await;
+            self.context.record_move(EventKind::Member, format!("moved a vote off node {node}")).await;
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 //!
 //! - A change has the caller's principal and address in its cause. A tenant's changes are slowed down (`super::pace`), and refused
 //!   while too many wait for the audit log. An operator's never are: a repair must work when nothing else does.
+//! - A change in a data group cannot share an entry with its record. So it is made first, and confirmed only once the catalogue has
+//!   the record. A repetition that finds the change made gets a record too, because the first attempt may have none.
 //! - Logins, refusals and accesses are only counted here (`super::activity`), so they never wait.
 //! - A context remembers the channels that it has read and written. Each later access costs one lookup.
 //!
@@ -9,18 +11,19 @@
 //!
 //! Not here: writing the records (`crate::monitoring`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::{Operation, Principal, ResourceKind};
 use tidelog_messages::protocol::EventKind;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::audit::{AUDIT_CHANNEL, WAITING_CHANGES_MAX};
 use tidelog_state::channels::CHANNELS_MAX;
 use tidelog_state::cluster::events::{Cause, one_line};
-use tidelog_wire::ids::Generation;
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::lengths::wide;
 
 use super::Context;
@@ -34,8 +37,10 @@ use crate::mutex::Mutex;
 pub(crate) const WAITING_FOR_TENANTS_MAX: usize = WAITING_CHANGES_MAX / 2;
 /// The same for the changes of one tenant.
 const WAITING_OF_ONE_MAX: usize = WAITING_FOR_TENANTS_MAX / 4;
-/// Longest wait of a change in a data group for its event.
-const RECORDING_MAX: Duration = Duration::from_secs(2);
+/// Longest wait of a move of leaders or votes for its record.
+const MOVE_RECORDING_MAX: Duration = Duration::from_secs(2);
+/// A node remembers the recorded trims of so many logs. It then forgets them, which costs one more record for each.
+const TRIMS_MAX: usize = 1 << 16;
 /// Longest text of a login or a refusal.
 const LINE_BYTES_MAX: usize = 512;
 
@@ -46,6 +51,8 @@ pub(super) struct Auditing {
     is_on: AtomicBool,
     activity: Mutex<ActivityTable>,
     pace: Mutex<Pace>,
+    /// The end of the longest trim of each log that this node has recorded.
+    trims: Mutex<BTreeMap<LogId, Offset>>,
 }
 
 /// The channels that a context has read and written.
@@ -165,13 +172,18 @@ impl Context {
             .filter(|_| self.audits() && !self.may(Operation::Alter, ResourceKind::Cluster, ""))
     }
 
-    /// Fails if the caller is a tenant that may make no change now.
-    pub(crate) fn check_change(&self) -> Result<(), BrokerError> {
+    /// Call it before so many `changes`. A tenant waits for its turn, and fails if it may make no change now.
+    pub(crate) async fn admit_changes(&self, changes: usize) -> Result<(), BrokerError> {
+        self.check_change()?;
+        self.pace_changes(changes).await;
+        Ok(())
+    }
+
+    fn check_change(&self) -> Result<(), BrokerError> {
         let Some(tenant) = self.tenant() else { return Ok(()) };
-        let catalogue = self.attached()?.catalogue();
-        let waiting = catalogue.waiting_change_count();
-        let actor = self.actor();
-        let own = || catalogue.waiting_changes().filter(|change| change.event.actor == actor).count();
+        let handle = self.attached()?;
+        let waiting = handle.waiting_changes();
+        let own = || handle.waiting_changes_of(self.cause(handle).actor.as_deref());
         if waiting >= WAITING_FOR_TENANTS_MAX || waiting >= WAITING_OF_ONE_MAX && own() >= WAITING_OF_ONE_MAX
         {
             return Err(BrokerError::AuditLogBehind { waiting: wide(waiting) });
@@ -201,20 +213,62 @@ impl Context {
     }
 
     /// Notes the event of a change that no entry of the meta group has made. With an audit log, it waits until the catalogue has the
-    /// event, so that the client gets its confirmation afterwards. It gives up if the meta group has no majority.
-    pub(crate) async fn record_event(&self, kind: EventKind, text: String) {
-        let Some(handle) = self.handle() else { return };
-        let recorded = handle.note_request(kind, self.cause(handle), &text);
-        if self.audits() && !self.is_cut_off() {
-            Box::pin(self.effects().by(self.effects().after(RECORDING_MAX), recorded)).await;
-        }
-        self.pace_changes(1).await;
+    /// event. If it fails, the change is made, but must not be confirmed.
+    pub(crate) async fn record_event(&self, kind: EventKind, text: String) -> Result<(), BrokerError> {
+        self.record_within(self.retry_time(), kind, &text).await
     }
 
-    /// As [`Context::record_event`], for a request that is an event only for the audit log, because its effects have their own.
-    pub(crate) async fn record_request(&self, kind: EventKind, text: String) {
-        if self.audits() {
-            self.record_event(kind, text).await;
+    /// As [`Context::record_event`], for a request that found its change made. An earlier attempt may have ended before its
+    /// record, so the confirmation needs one. Without an audit log, it is no event.
+    pub(crate) async fn record_repetition(&self, kind: EventKind, text: String) -> Result<(), BrokerError> {
+        match self.audits() {
+            false => Ok(()),
+            // A client repeats its request many times meanwhile.
+            true if self.is_cut_off() => Err(unrecorded()),
+            true => self.record_event(kind, text).await,
         }
     }
+
+    /// Records a move of leaders or votes. It destroys nothing and may be a step of a repair, so it goes on without its record.
+    /// Without an audit log, only its effects are events.
+    pub(crate) async fn record_move(&self, kind: EventKind, text: String) {
+        if self.audits() {
+            drop(self.record_within(MOVE_RECORDING_MAX, kind, &text).await);
+        }
+    }
+
+    async fn record_within(&self, time: Duration, kind: EventKind, text: &str) -> Result<(), BrokerError> {
+        let handle = self.attached()?;
+        if !self.audits() {
+            handle.note_request(kind, self.cause(handle), text);
+            return Ok(());
+        }
+        let recorded = handle.record_change(kind, self.cause(handle), text);
+        if self.is_cut_off() {
+            return Err(unrecorded());
+        }
+        match Box::pin(self.effects().by(self.effects().after(time), recorded)).await {
+            Some(true) => Ok(()),
+            Some(false) | None => Err(unrecorded()),
+        }
+    }
+
+    /// Whether the trim of `log` up to `to` can be confirmed without a new record. Kafka Streams repeats its trims while it is idle.
+    pub(crate) fn has_recorded_trim(&self, log: LogId, to: Offset) -> bool {
+        !self.audits() || to <= self.shared.auditing.trims.lock().get(&log).copied().unwrap_or_default()
+    }
+
+    /// The trim of `log` up to `to` has its record.
+    pub(crate) fn note_recorded_trim(&self, log: LogId, to: Offset) {
+        let mut trims = self.shared.auditing.trims.lock();
+        if trims.len() >= TRIMS_MAX {
+            trims.clear();
+        }
+        let known = trims.entry(log).or_default();
+        *known = to.max(*known);
+    }
+}
+
+fn unrecorded() -> BrokerError {
+    ProposeError::MayHaveCommitted { group: GroupId::META }.into()
 }

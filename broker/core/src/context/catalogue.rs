@@ -1,7 +1,7 @@
 //! Reads a current catalogue, and changes it in the name of the caller.
 //!
 //! A change carries its cause, so its event is atomic with it. A trim or a change of a consumer group belongs to
-//! another raft group. Its event follows the change.
+//! another raft group. Its event follows the change (`super::auditing`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,7 @@ impl Context {
     pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
         if command.makes_events() {
-            self.check_change()?;
-            self.pace_changes(changes_in(&command)).await;
+            self.admit_changes(changes_in(&command)).await?;
         }
         self.confirm_certificate().await?;
         let command = command.caused_by(self.cause(handle));
@@ -130,7 +129,7 @@ impl Context {
     /// Notes an event that the client has caused.
     pub fn note_event(&self, kind: EventKind, text: impl AsRef<str>) {
         if let Ok(handle) = self.attached() {
-            drop(handle.note_request(kind, self.cause(handle), text.as_ref()));
+            handle.note_request(kind, self.cause(handle), text.as_ref());
         }
     }
 }

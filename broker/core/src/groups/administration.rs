@@ -70,9 +70,28 @@ impl ConsumerGroups<'_> {
 
     /// Deletes a group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
+        self.admit_change().await?;
         self.delete_without_event(name).await?;
-        self.context.record_event(EventKind::Group, format!("deleted consumer group {}", quoted(name))).await;
-        Ok(())
+        self.record_event(format!("deleted consumer group {}", quoted(name))).await
+    }
+
+    /// As `Context::admit_changes`. Clients repeat the request after this error.
+    pub(super) async fn admit_change(self) -> Result<(), ErrorCode> {
+        self.context.admit_changes(1).await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+    }
+
+    /// As `Context::record_event`. The error leaves the outcome open.
+    pub(super) async fn record_event(self, text: String) -> Result<(), ErrorCode> {
+        self.context
+            .record_event(EventKind::Group, text)
+            .await
+            .map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    }
+
+    /// As `Context::record_repetition`. The error leaves the outcome open.
+    pub(super) async fn record_repetition(self, text: String) -> Result<(), ErrorCode> {
+        let recorded = self.context.record_repetition(EventKind::Group, text).await;
+        recorded.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 
     pub(super) async fn delete_without_event(self, name: &str) -> Result<(), ErrorCode> {
@@ -91,6 +110,7 @@ impl ConsumerGroups<'_> {
         self,
         request: OffsetDeleteRequest,
     ) -> Result<OffsetDeleteResponse, ErrorCode> {
+        self.admit_change().await?;
         let located = self.locate(Operation::Delete, &request.group_id, Missing::Leave).await?;
         let located = located.with_current_topics().await?;
         let (is_stored, catalogue) = (located.read(|stored| stored.is_some()).await?, located.catalogue());
@@ -118,14 +138,15 @@ impl ConsumerGroups<'_> {
             OffsetDeleteResponseTopic { partitions: partitions.collect(), name: topic.name }
         });
         let topics = topics.collect();
+        let name = quoted(located.name);
+        let of = catalogue.affected(logs.iter().copied());
         if delete_standing_for(located, &catalogue, &logs).await? {
-            let (name, of) = (quoted(located.name), catalogue.affected(logs));
-            self.context
-                .record_event(
-                    EventKind::Group,
-                    format!("deleted the offsets of consumer group {name} in {of}"),
-                )
-                .await;
+            self.record_event(format!("deleted the offsets of consumer group {name} in {of}")).await?;
+        } else if !logs.is_empty() {
+            self.record_repetition(format!(
+                "asked to delete offsets that consumer group {name} lacked in {of}"
+            ))
+            .await?;
         }
         Ok(OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() })
     }

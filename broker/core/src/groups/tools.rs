@@ -69,8 +69,11 @@ impl ConsumerGroups<'_> {
                 self.stored_commits(&name).await.map(|commits| Answer::Mirror(Box::new(commits)))
             }
             ConsumerRequest::Delete { .. } => match self.delete(&name).await {
-                Ok(()) | Err(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Answer::Done),
-                Err(error) => Err(error),
+                Err(ErrorCode::GROUP_ID_NOT_FOUND) => {
+                    let text = format!("asked to delete consumer group {}, which was gone", quoted(&name));
+                    self.record_repetition(text).await.map(|()| Answer::Done)
+                }
+                deleted => deleted.map(|()| Answer::Done),
             },
         };
         answer
@@ -85,6 +88,7 @@ impl ConsumerGroups<'_> {
         // A name without a claim stays in the list: an earlier attempt may have deleted its consumer group.
         names.retain(|name| catalogue.claim(name).is_none_or(|claim| claim.group == stored_by));
 
+        self.context.admit_changes(1).await?;
         let results = join_all(names.iter().map(|name| self.delete_without_event(name))).await;
         let (mut gone, mut deleted, mut is_complete) = (Vec::new(), Vec::new(), true);
         for (name, result) in names.iter().zip(results) {
@@ -100,7 +104,11 @@ impl ConsumerGroups<'_> {
             let names = listed(deleted.iter().map(|name| quoted(name)));
             self.context
                 .record_event(EventKind::Group, format!("deleted consumer groups without members: {names}"))
-                .await;
+                .await?;
+        } else if !gone.is_empty() {
+            let names = listed(gone.iter().map(|name| quoted(name)));
+            let text = format!("asked to delete consumer groups that were gone: {names}");
+            self.context.record_repetition(EventKind::Group, text).await?;
         }
         if !is_complete {
             return Err(ProposeError::MayHaveCommitted { group: stored_by }.into());
@@ -227,11 +235,10 @@ impl ConsumerGroups<'_> {
         let moves = listed(offsets.iter().map(|(log, offset)| {
             format!("{}/{} to {offset}", catalogue.name_of(log.generation).unwrap_or_default(), log.partition)
         }));
+        self.admit_change().await?;
         self.set_offsets(name, offsets).await?;
         if !moves.is_empty() {
-            self.context
-                .record_event(EventKind::Group, format!("reset consumer group {}: {moves}", quoted(name)))
-                .await;
+            self.record_event(format!("reset consumer group {}: {moves}", quoted(name))).await?;
         }
         Ok(())
     }

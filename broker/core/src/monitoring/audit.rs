@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use serde_json::json;
 use tidelog_messages::protocol::ErrorReply;
-use tidelog_node::runtime::NodeHandle;
+use tidelog_node::runtime::{NodeHandle, Pace, note_attempt};
 use tidelog_state::audit::{ACTIVITY, AUDIT_CHANNEL, AuditCommand, CHANGES, WaitingChange};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::Outcome;
+use tidelog_state::versions::AUDIT_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId, Partition};
 use tidelog_wire::lengths::wide;
 
@@ -31,6 +32,9 @@ use crate::error::BrokerError;
 use crate::fairness::InUse;
 use crate::records;
 use crate::records::channel_appends::{ChannelAppend, NewRecord};
+
+/// The task that creates the channel, as the verdict names it.
+pub(super) const CREATION: &str = "creation of the audit log";
 
 /// The time between two appends of activity, and between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -63,7 +67,8 @@ impl Writer {
             self.own.begin_auditing();
         }
         let writer = Arc::clone(self);
-        self.own.effects().executor.spawn(Box::pin(async move {
+        let watchdog = Arc::clone(handle.watchdog());
+        self.own.effects().executor.spawn(watchdog.watch("audit log", Pace::OnDemand, async move {
             tokio::select! {
                 biased;
                 () = writer.own.stopped() => {}
@@ -112,10 +117,15 @@ impl Writer {
     }
 
     /// Returns once the channel exists, or this node does not lead the meta group. Warns once if that takes long.
+    /// The verdict shows it too, unless an upgrade is still to be finished.
     async fn ensure_channel(&self, handle: &NodeHandle) {
         let mut pause = GATHERING;
         while self.leads(handle) && handle.catalogue().audit_log().is_none() {
-            let Err(error) = self.create().await else { return };
+            let failure = self.create().await.err();
+            let is_upgraded = handle.catalogue().version_known() >= AUDIT_VERSION;
+            let subject = format!("E2873 the cluster cannot create `{AUDIT_CHANNEL}`");
+            note_attempt(CREATION, subject, failure.as_ref().filter(|_| is_upgraded));
+            let Some(error) = failure else { return };
             if pause < CREATION_PAUSE_MAX && pause * 2 >= CREATION_PAUSE_MAX {
                 tracing::warn!(
                     %error,

@@ -134,12 +134,14 @@ impl Monitoring<'_> {
             return Err(not_ready!("the list of nodes"));
         }
         let confirmed = self.context.open()?.confirm_time(time).await;
-        if confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
-            self.context
-                .record_event(EventKind::Member, "the time of the clocks was confirmed".to_owned())
-                .await;
-            self.context.effects().sleep(TIME_SPREADS).await;
+        if !confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
+            let text = "asked to confirm the time of the clocks, which was not in doubt".to_owned();
+            return self.context.record_repetition(EventKind::Member, text).await;
         }
+        self.context
+            .record_event(EventKind::Member, "the time of the clocks was confirmed".to_owned())
+            .await?;
+        self.context.effects().sleep(TIME_SPREADS).await;
         Ok(())
     }
 

@@ -234,6 +234,7 @@ impl<'a> WorkQueues<'a> {
         mut changes: BTreeMap<String, Option<String>>,
         only_new: bool,
     ) -> Result<(), BrokerError> {
+        self.context.admit_changes(1).await?;
         let before = self.context.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
         if moves_letters(&changes) {
@@ -250,9 +251,11 @@ impl<'a> WorkQueues<'a> {
         );
         let after = self.change(group, ShareChange::Configure { changes, only_new }).await?;
         if stored_settings(&before, group) != stored_settings(&after, group) {
-            self.context
-                .record_event(EventKind::Group, format!("configured share group {}: {text}", quoted(group)))
-                .await;
+            let text = format!("configured share group {}: {text}", quoted(group));
+            self.context.record_event(EventKind::Group, text).await?;
+        } else if !only_new {
+            let text = format!("asked for settings that share group {} had: {text}", quoted(group));
+            self.context.record_repetition(EventKind::Group, text).await?;
         }
         Ok(())
     }
@@ -413,6 +416,7 @@ impl<'a> WorkQueues<'a> {
                 check_channel(&catalogue, &settings_of(&catalogue, group), name)?;
             }
         }
+        self.context.admit_changes(by_channel.len()).await?;
         let mut is_changed = false;
         let applied =
             Box::pin(self.apply_reset(&catalogue, group, by_channel, &forgetting, &mut is_changed)).await;
@@ -467,7 +471,7 @@ impl<'a> WorkQueues<'a> {
                         EventKind::Group,
                         format!("{verb} share group {}: {moves}{forgotten}", quoted(group)),
                     )
-                    .await;
+                    .await?;
             }
             answers.into_iter().try_for_each(|answer| answer.map(drop))?;
         }
@@ -487,12 +491,13 @@ impl<'a> WorkQueues<'a> {
             return Ok(false);
         }
         self.check_unused(&catalogue, group, logs_of(&catalogue, &names)).await?;
+        self.context.admit_changes(1).await?;
         self.change(group, ShareChange::Delete { queues, with_group: channel.is_none() }).await?;
         let part =
             channel.map(|name| format!("the queues for channel {} of ", quoted(name))).unwrap_or_default();
         self.context
             .record_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)))
-            .await;
+            .await?;
         Ok(true)
     }
 }

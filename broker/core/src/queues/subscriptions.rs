@@ -71,6 +71,7 @@ impl WorkQueues<'_> {
         if !before.share_groups().has_subscribed(group) {
             self.check_no_consumers(group).await?;
         }
+        self.context.admit_changes(1).await?;
         let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
         let own = self.context.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
         let tenant = restored.unwrap_or(own);
@@ -108,8 +109,7 @@ impl WorkQueues<'_> {
             .collect::<Result<(), _>>()?;
         self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
         let text = format!("subscribed share group {} to channel {}", quoted(group), quoted(channel));
-        self.context.record_event(EventKind::Group, text).await;
-        Ok(())
+        self.context.record_event(EventKind::Group, text).await
     }
 
     async fn check_no_consumers(self, group: &str) -> Result<(), BrokerError> {

@@ -50,7 +50,8 @@ impl Records<'_> {
             let reason = "a backup can expire only after all nodes are upgraded: omit --keep".to_owned();
             return Err(BrokerError::InvalidRequest { reason });
         }
-        handle.back_up(step, keep_ms, self.context.actor()).await.ok_or_else(BrokerError::no_archive)
+        let cause = self.context.cause(handle);
+        handle.back_up(step, keep_ms, Some(cause)).await.ok_or_else(BrokerError::no_archive)
     }
 
     /// The oldest offset that clients can read. Fails if the log was closed, because the reader alone does not know the archive.

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tidelog_messages::protocol::AccessRequest;
-use tidelog_state::audit::{ACTIVITY, AUDIT_CHANNEL, CHANGES};
+use tidelog_messages::protocol::{AccessRequest, EventKind};
+use tidelog_state::audit::{ACTIVITY, AUDIT_CHANNEL, AuditCommand, CHANGES};
+use tidelog_state::command::MetaCommand;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::ChannelUuid;
 
 use super::*;
-use crate::test_node::{acl, change_access};
+use crate::test_node::{acl, change_access, once_ready};
 
 /// A node with an open audit log, its own broker, and the log of changes.
 async fn audited() -> (TestNode, Arc<Broker>, LogId) {
@@ -163,4 +165,42 @@ async fn a_flood_of_changes_stops_only_its_tenant() {
     shop.records().produce(log, batch_of(&["a"])).await.unwrap();
     channel(&ann, "payroll").await;
     channel(&operator, "repairs").await;
+}
+
+/// Regression: changes of groups were never refused. So a tenant could fill the events that wait on its node, and the node then
+/// confirmed the trims of others without a record.
+#[tokio::test]
+async fn a_flood_of_changes_of_groups_is_refused_too() {
+    let (_node, own, _) = audited().await;
+    change_access(&own, AccessRequest::Allow(acl("user:*", "all", "group:*"))).await;
+    let [shop, ann] = ["user:shop", "user:ann"].map(|name| client(&own, name));
+    shop.pace_changes(100_000).await;
+    let reset_to_default = || BTreeMap::from([("share.auto.offset.reset".to_owned(), None)]);
+
+    let refused = shop.queues().configure("jobs", reset_to_default(), false).await;
+    assert!(matches!(refused, Err(BrokerError::TooManyChanges { .. })), "{refused:?}");
+    let refused = shop.consumer_groups().delete("billing").await;
+    assert_eq!(refused, Err(tidelog_messages::kafka::ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+    ann.queues().configure("jobs", reset_to_default(), false).await.unwrap();
+}
+
+#[tokio::test]
+async fn while_the_audit_log_takes_nothing_only_the_tenant_with_many_waiting_changes_is_refused() {
+    let (node, own) = TestNode::start_with_broker().await;
+    // Nothing empties the outbox, because the node has no writer.
+    let create = MetaCommand::ChangeAudit(AuditCommand::Create { uuid: ChannelUuid(1) });
+    once_ready(async || own.commit_meta(create.clone()).await).await.unwrap();
+    change_access(&own, AccessRequest::Allow(acl("user:*", "all", "channel:*"))).await;
+    let [shop, ann, admin] = ["user:shop", "user:ann", "client:test"].map(|name| client(&own, name));
+    let log = channel(&shop, "orders").await;
+    for number in 0..1_023 {
+        shop.note_event(EventKind::Trim, format!("change {number}"));
+    }
+
+    let refused = shop.channels().delete_channel("orders", None).await;
+    assert!(matches!(refused, Err(BrokerError::AuditLogBehind { .. })), "{refused:?}");
+    shop.records().produce(log, batch_of(&["a"])).await.unwrap();
+    channel(&ann, "payroll").await;
+    change_access(&admin, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
+    assert!(node.handle().catalogue().waiting_changes().any(|change| change.event.text.contains("payroll")));
 }

@@ -96,8 +96,12 @@ impl Transactions<'_> {
         place::check_not_mirrored(&node.catalogue(), log.generation)?;
         log_barrier(node, group, log, within).await?;
         let (reader, _) = self.context.reader(log, false).await?;
+        let of = node.catalogue().affected([log]);
         if !reader.transactions(|known| known.open().contains_key(&producer)) {
-            return Ok(());
+            let text = format!(
+                "asked to abort a copied transaction of producer {producer} in {of}, but none was open"
+            );
+            return self.context.record_repetition(EventKind::Trim, text).await;
         }
         let (end, time) = (TransactionEnd::Aborted, node.stamp(group)?);
         let command = TransactionCommand::EndCopied { log, producer, end, time };
@@ -108,10 +112,8 @@ impl Transactions<'_> {
             }
             outcome => return Err(BrokerError::of_refusal(&outcome)),
         }
-        let of = node.catalogue().affected([log]);
         let text = format!("aborted the copied transaction of producer {producer} in {of}");
-        self.context.record_event(EventKind::Trim, text).await;
-        Ok(())
+        self.context.record_event(EventKind::Trim, text).await
     }
 
     /// The oldest `count` open transactions of a log, by first offset.

@@ -101,6 +101,7 @@ impl<'a> Transactions<'a> {
     pub async fn abort(self, id: &str, number: u64) -> Result<(), BrokerError> {
         let deadline = self.context.deadline();
         let not_aborted = || BrokerError::NotAborted { id: quoted(id), number };
+        self.context.admit_changes(1).await?;
         let (coordinator, group, known) =
             self.current(Operation::Write, id).await?.ok_or_else(not_aborted)?;
         if known.phase.open() != Some(number) {
@@ -108,7 +109,10 @@ impl<'a> Transactions<'a> {
                 Phase::Ending { decision, .. }
                     if (decision.number, decision.end) == (number, TransactionEnd::Aborted) =>
                 {
-                    coordinator.settle(group, id, deadline).await
+                    coordinator.settle(group, id, deadline).await?;
+                    let text =
+                        format!("asked to abort transaction {number} of {}, which was aborted", quoted(id));
+                    self.context.record_repetition(EventKind::Trim, text).await
                 }
                 _ => Err(not_aborted()),
             };
@@ -126,10 +130,13 @@ impl<'a> Transactions<'a> {
         if run == known.producer || open.is_some() || is_aborted != Some(true) {
             return Err(not_aborted());
         }
-        self.context
-            .record_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)))
-            .await;
-        coordinator.settle(group, id, deadline).await
+        let text = format!("aborted transaction {number} of {}", quoted(id));
+        let (recorded, settled) = tokio::join!(
+            biased;
+            self.context.record_event(EventKind::Trim, text),
+            coordinator.settle(group, id, deadline)
+        );
+        settled.and(recorded)
     }
 
     /// Answers a request of the native protocol.

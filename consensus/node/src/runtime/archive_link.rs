@@ -11,6 +11,7 @@ use std::time::Duration;
 use tidelog_archive::{Archive, ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_messages::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX, MissedBackup};
+use tidelog_state::cluster::events::Cause;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::keys::WrappedKey;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -36,7 +37,7 @@ pub(crate) struct BackupRequest {
     /// The age at which the backup expires.
     pub(crate) keep_ms: Option<u64>,
     /// Who asks for the backup.
-    pub(crate) actor: Option<String>,
+    pub(crate) cause: Cause,
     /// Gets the progress of the step. It is dropped if the step cannot begin now.
     pub(crate) reply: oneshot::Sender<watch::Receiver<BackupProgress>>,
 }

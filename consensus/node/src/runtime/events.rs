@@ -41,24 +41,41 @@ impl NodeHandle {
         self.note(Topic::Event { kind, actor: actor_name(actor) }, &text.into());
     }
 
-    /// As [`NodeHandle::note_event`], with the address of the client if `cause` has one. The result completes once the
-    /// catalogue has the event, or at once if too many events wait.
-    pub fn note_request(
+    /// As [`NodeHandle::note_event`], with the address of the client if `cause` has one.
+    pub fn note_request(&self, kind: EventKind, cause: Cause, text: &str) {
+        self.note(topic_of(kind, cause), text);
+    }
+
+    /// As [`NodeHandle::note_request`], for the record of a change. The result is `true` once the catalogue has it, and `false` at
+    /// once if too many wait. The record is sent also if the result is dropped.
+    pub fn record_change(
         &self,
         kind: EventKind,
         cause: Cause,
         text: &str,
-    ) -> impl Future<Output = ()> + use<'_> {
-        let topic = match cause.address {
-            Some(address) => Topic::Request { kind, actor: cause.actor, address },
-            None => Topic::Event { kind, actor: cause.actor },
-        };
-        let number = self.shared.outbox.push(Note::new(cause.time, topic, text));
+    ) -> impl Future<Output = bool> + use<'_> {
+        let outbox = &self.shared.outbox;
+        let number = outbox.push_record(Note::new(self.append_time(), topic_of(kind, cause), text));
         async move {
-            if let Some(number) = number {
-                self.shared.outbox.sent(number).await;
-            }
+            let Some(number) = number else { return false };
+            outbox.sent(number).await;
+            true
         }
+    }
+
+    /// The number of changes that the audit log may lack: in the catalogue, or on their way from this node to it.
+    #[must_use]
+    pub fn waiting_changes(&self) -> usize {
+        self.catalogue().waiting_change_count() + self.shared.outbox.count()
+    }
+
+    /// The part of [`NodeHandle::waiting_changes`] that `actor` has caused.
+    #[must_use]
+    pub fn waiting_changes_of(&self, actor: Option<&str>) -> usize {
+        let catalogue = self.catalogue();
+        let in_catalogue =
+            catalogue.waiting_changes().filter(|change| change.event.actor.as_deref() == actor);
+        in_catalogue.count() + self.shared.outbox.count_of(actor)
     }
 
     /// Records that acknowledged records of `logs` are gone, or may be. Never waits. The same `key` is recorded once,
@@ -182,5 +199,12 @@ impl NodeHandle {
         if let Ok(Err(error)) = self.with_files(|engine, _| unreported::remove(engine)).await {
             tracing::warn!(%error, "cannot remove the file of the recorded losses; the next start tries again");
         }
+    }
+}
+
+fn topic_of(kind: EventKind, Cause { actor, address, .. }: Cause) -> Topic {
+    match address {
+        Some(address) => Topic::Request { kind, actor, address },
+        None => Topic::Event { kind, actor },
     }
 }

@@ -248,7 +248,8 @@ impl Catalogue {
     /// The newest apply version that every node supports. For a node that has not registered yet,
     /// only the first version is certain. The version that this release supports must not matter
     /// here, because other releases apply the same entries.
-    pub(crate) fn version_known(&self) -> u16 {
+    #[must_use]
+    pub fn version_known(&self) -> u16 {
         let here = self.nodes.values().filter(|node| node.state != NodeState::Removed);
         let known = |node: &Node| node.record.as_ref().map_or(GENESIS_VERSION, |said| said.apply_version_max);
         here.map(known).min().unwrap_or(GENESIS_VERSION)

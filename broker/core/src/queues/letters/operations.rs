@@ -121,6 +121,7 @@ impl WorkQueues<'_> {
         for log in with_letters {
             starts.insert(log, own.first_letter(log).await?);
         }
+        self.context.admit_changes(1).await?;
         let settled =
             self.ask(place, |to| Job::Settle(Settling { offsets, action, starts, compacted }, to)).await?;
         if let count @ 1.. = settled.done.len() {
@@ -131,7 +132,7 @@ impl WorkQueues<'_> {
                     EventKind::Group,
                     format!("{verb} {count} dead letters of share group {group} in {log}"),
                 )
-                .await;
+                .await?;
         }
         Ok(settled)
     }

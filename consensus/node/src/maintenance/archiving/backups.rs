@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_messages::protocol::{BackupProgress, BackupStep, EventKind};
-use tidelog_state::cluster::events::quoted;
+use tidelog_state::cluster::events::{Cause, quoted};
 use tidelog_wire::ids::GroupId;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
@@ -33,7 +33,7 @@ pub(super) struct Backups {
 struct Step {
     /// The name of the backup, and who asked for it.
     name: String,
-    actor: Option<String>,
+    cause: Cause,
     progress: watch::Receiver<BackupProgress>,
     asked_at: Duration,
     /// Dropping it ends the task.
@@ -54,9 +54,9 @@ impl Backups {
             self.end_abandoned(now);
             self.uploader.node.noted(|noted| noted.expire(now));
             match request {
-                Ok(Some(BackupRequest { step, keep_ms, actor, reply })) => {
+                Ok(Some(BackupRequest { step, keep_ms, cause, reply })) => {
                     // The caller may have stopped waiting. It asks again.
-                    drop(self.watch(step, keep_ms, actor, now).map(|progress| reply.send(progress)));
+                    drop(self.watch(step, keep_ms, cause, now).map(|progress| reply.send(progress)));
                 }
                 Ok(None) => return,
                 Err(_) => {}
@@ -67,12 +67,12 @@ impl Backups {
     fn end_abandoned(&mut self, now: Duration) {
         let abandoned =
             self.steps.extract_if(.., |_, step| now.saturating_sub(step.asked_at) >= ABANDONED_AFTER);
-        for ((_, group), Step { name, actor, progress, .. }) in abandoned {
+        for ((_, group), Step { name, cause, progress, .. }) in abandoned {
             if let BackupProgress::Working { waits_for, .. } = &*progress.borrow() {
                 let reason = waits_for.as_ref().map(|reason| format!("; it waited for this: {reason}"));
                 let (name, reason) = (quoted(&name), reason.unwrap_or_default());
                 let text = format!("backup {name} was abandoned in raft group {group} on this node{reason}");
-                self.uploader.node.note_event(EventKind::Backup, actor, text);
+                self.uploader.node.note_request(EventKind::Backup, cause, &text);
             }
         }
     }
@@ -82,7 +82,7 @@ impl Backups {
         &mut self,
         step: BackupStep,
         keep_ms: Option<u64>,
-        actor: Option<String>,
+        cause: Cause,
         asked_at: Duration,
     ) -> Option<watch::Receiver<BackupProgress>> {
         let key = (step.token, step.group);
@@ -100,11 +100,11 @@ impl Backups {
             Arc::clone(&self.completing),
             step,
             keep_ms,
-            actor.clone(),
+            cause.clone(),
             shown,
         );
         let task = self.uploader.node.executor().start(Box::pin(saving));
-        self.steps.insert(key, Step { name, actor, progress: progress.clone(), asked_at, _task: task });
+        self.steps.insert(key, Step { name, cause, progress: progress.clone(), asked_at, _task: task });
         Some(progress)
     }
 }

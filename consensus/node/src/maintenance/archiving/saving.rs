@@ -33,7 +33,7 @@ use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_messages::protocol::{BackupProgress, BackupStep, EventKind};
 use tidelog_state::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
 use tidelog_state::cluster::GROUPS_MAX;
-use tidelog_state::cluster::events::{Topic, quoted};
+use tidelog_state::cluster::events::{Cause, Topic, quoted};
 use tidelog_state::command::Command;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::logs::LogCommand;
@@ -130,13 +130,14 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    /// Carries out a step, and shows its progress and its result in `shown`. The end of a backup is an event.
+    /// Carries out a step, and shows its progress and its result in `shown`. The end of a backup is an event, which
+    /// the audit log gets before the tool hears of a success.
     pub(super) async fn run(
         uploader: Uploader,
         completing: Arc<tokio::sync::Mutex<()>>,
         step: BackupStep,
         keep_ms: Option<u64>,
-        actor: Option<String>,
+        cause: Cause,
         shown: watch::Sender<BackupProgress>,
     ) {
         let (node, name) = (uploader.node.clone(), quoted(&step.name));
@@ -157,7 +158,10 @@ impl Saving {
             Err(error) => Some(format!("failed: {error}")),
         };
         if let Some(result) = result {
-            node.note_event(EventKind::Backup, actor, format!("backup {name} {result}"));
+            let recorded = node.record_change(EventKind::Backup, cause, &format!("backup {name} {result}"));
+            if ended.is_ok() && node.catalogue().audits() {
+                recorded.await;
+            }
         }
         shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed {
             reason: error.to_string(),
@@ -330,7 +334,8 @@ impl Saving {
     fn name_of(&self, log: LogId) -> Option<String> {
         let catalogue = self.uploader.node.catalogue();
         let channel = catalogue.channel_of(log.generation)?;
-        (channel.is_live() && is_wanted(channel, &self.step.channels)).then(|| channel.name.clone())
+        (channel.is_live() && is_wanted(&catalogue, channel, &self.step.channels))
+            .then(|| channel.name.clone())
     }
 
     async fn end_segments(&self, logs: &[&LogCheckpoint]) -> Result<(), Setback> {
@@ -494,7 +499,7 @@ async fn own_backup(archive: &Archive, name: &BackupName, token: u64) -> Result<
 /// Refuses a `wanted` channel with a partition that no group could save. It would look empty in the backup.
 fn check_replicas_left(state: &ArchivedState, wanted: &[String]) -> Result<(), Setback> {
     let is_abandoned = |group| state.catalogue.as_ref().is_some_and(|known| known.is_group_abandoned(group));
-    for channel in state.channels().filter(|channel| is_wanted(channel, wanted)) {
+    for channel in state.wanted_channels(wanted) {
         if let Some((log, _)) = channel.logs().find(|(_, group)| is_abandoned(*group)) {
             return Err(Setback::Abandoned { channel: channel.name.clone(), log });
         }

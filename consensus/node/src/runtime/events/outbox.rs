@@ -1,10 +1,12 @@
 //! The notes of this node that the meta group has not recorded yet.
 //!
 //! Notes leave only at the front, so each keeps its number. A full outbox refuses new events and counts them.
-//! Losses and failed drills have more space, because they are state and not only history.
+//! The record of a change that a client waits for has more space. Losses and failed drills have the most, because they are state
+//! and not only history.
 
 use std::collections::VecDeque;
 
+use tidelog_state::audit::WAITING_CHANGES_MAX;
 use tidelog_state::cluster::events::{NOTES_PER_ENTRY_MAX, Note, Topic};
 use tidelog_wire::fields::Field;
 use tidelog_wire::lengths::wide;
@@ -12,8 +14,10 @@ use tokio::sync::watch;
 
 /// An event is dropped if so many notes wait.
 const EVENTS_MAX: usize = 1024;
+/// The same for the record of a change.
+const RECORDS_MAX: usize = WAITING_CHANGES_MAX;
 /// The same for every other note.
-const NOTES_MAX: usize = 2 * EVENTS_MAX;
+const NOTES_MAX: usize = RECORDS_MAX + EVENTS_MAX;
 /// A batch has at most so many bytes, unless it has only one note.
 const BATCH_BYTES: usize = 1536;
 
@@ -29,18 +33,23 @@ struct Waiting {
 }
 
 impl Outbox {
-    /// Adds a note, unless too many wait, or it is a loss that waits already. Returns its number.
-    pub(super) fn push(&self, note: Note) -> Option<u64> {
+    /// Adds a note, unless too many wait, or it is a loss that waits already.
+    pub(super) fn push(&self, note: Note) {
+        let is_event = matches!(note.topic, Topic::Event { .. } | Topic::Request { .. });
+        self.push_within(note, if is_event { EVENTS_MAX } else { NOTES_MAX });
+    }
+
+    /// Adds the record of a change, unless too many notes wait. Returns its number.
+    pub(super) fn push_record(&self, note: Note) -> Option<u64> {
+        self.push_within(note, RECORDS_MAX)
+    }
+
+    fn push_within(&self, note: Note, limit: usize) -> Option<u64> {
         let mut number = None;
         self.0.send_if_modified(|waiting| {
             if key_of(&note).is_some_and(|key| waiting.notes.iter().any(|other| key_of(other) == Some(key))) {
                 return false;
             }
-            let limit = if matches!(note.topic, Topic::Event { .. } | Topic::Request { .. }) {
-                EVENTS_MAX
-            } else {
-                NOTES_MAX
-            };
             let fits = waiting.notes.len() < limit;
             number = fits.then(|| waiting.first + wide(waiting.notes.len()));
             match fits {
@@ -50,6 +59,17 @@ impl Outbox {
             fits
         });
         number
+    }
+
+    /// The number of notes.
+    pub(super) fn count(&self) -> usize {
+        self.0.borrow().notes.len()
+    }
+
+    /// The number of events that `wanted` has caused.
+    pub(super) fn count_of(&self, wanted: Option<&str>) -> usize {
+        let is_wanted = |note: &&Note| matches!(&note.topic, Topic::Event { actor, .. } | Topic::Request { actor, .. } if actor.as_deref() == wanted);
+        self.0.borrow().notes.iter().filter(is_wanted).count()
     }
 
     /// Completes once the note with this number has left.
@@ -104,13 +124,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_outbox_counts_what_it_drops_and_still_takes_a_loss() {
+    fn a_full_outbox_counts_what_it_drops_and_still_takes_a_change_and_a_loss() {
         let outbox = Outbox::default();
         let note = |topic| Note::new(TimestampMs(1), topic, "text");
         let loss = note(Topic::Loss { key: "key".to_owned(), affected: Affected::default() });
         for _ in 0..EVENTS_MAX + 5 {
             outbox.push(note(Topic::Event { kind: EventKind::Leader, actor: None }));
         }
+        let change = note(Topic::Event { kind: EventKind::Trim, actor: Some("user:ann".to_owned()) });
+        assert_eq!(outbox.push_record(change), Some(wide(EVENTS_MAX)));
+        assert_eq!(outbox.count_of(Some("user:ann")), 1);
         outbox.push(loss.clone());
         outbox.push(loss.clone());
         let (mut sent, mut dropped) = (Vec::new(), None);
@@ -120,6 +143,6 @@ mod tests {
             dropped = outbox.remove(batch.len());
             sent.extend(batch);
         }
-        assert_eq!((sent.len(), sent.last(), dropped), (EVENTS_MAX + 1, Some(&loss), Some(5)));
+        assert_eq!((sent.len(), sent.last(), dropped), (EVENTS_MAX + 2, Some(&loss), Some(5)));
     }
 }

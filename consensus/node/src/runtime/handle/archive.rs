@@ -7,6 +7,7 @@ use std::time::Duration;
 use tidelog_archive::{ArchiveId, ArchiveReader, BackupName};
 use tidelog_engine::replica::EntryId;
 use tidelog_messages::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX, MissedBackup};
+use tidelog_state::cluster::events::Cause;
 use tidelog_state::cluster::events::FailedDrill;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::oneshot;
@@ -143,19 +144,20 @@ impl NodeHandle {
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead
-    /// the group. Repeat the call while the step is working. `None` if the node has no archive. `actor` is
+    /// the group. Repeat the call while the step is working. `None` if the node has no archive. `cause` is
     /// for the event of the result. If the step completes the backup, that expires at the age `keep_ms`.
     pub async fn back_up(
         &self,
         step: BackupStep,
         keep_ms: Option<u64>,
-        actor: Option<String>,
+        cause: Option<Cause>,
     ) -> Option<BackupProgress> {
+        let cause = cause.unwrap_or_else(|| self.cause(None));
         self.leases(|leases, now| leases.renew(step.token, now));
         let (archive, executor) = (self.archive_link()?, &self.shared.executor);
         let (reply, replied) = oneshot::channel();
         let begun = async {
-            archive.backups.send(BackupRequest { step, keep_ms, actor, reply }).await.ok()?;
+            archive.backups.send(BackupRequest { step, keep_ms, cause, reply }).await.ok()?;
             replied.await.ok()
         };
         let Ok(Some(mut progress)) = executor.timeout(ANSWER_AFTER, begun).await else {

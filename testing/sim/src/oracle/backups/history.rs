@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_state::audit::is_audit_log;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::groups::ConsumerCommand;
 use tidelog_state::logs::LogCommand;
@@ -228,10 +229,11 @@ impl Backups {
         self.names.get(&generation)
     }
 
-    /// The logs that had records when the period began, and still existed at its end.
+    /// The logs that had records when the period began, and still existed at its end. A restore leaves the audit log out.
     pub(super) fn needed(&self, period: Period) -> impl Iterator<Item = LogId> {
         let existed = move |id: &LogId| self.deleted.get(&id.generation).is_none_or(|at| *at > period.ended);
-        self.logs.iter().filter(move |(_, log)| log.had_records(period)).map(|(id, _)| *id).filter(existed)
+        let used = self.logs.iter().filter(move |(_, log)| log.had_records(period));
+        used.map(|(id, _)| *id).filter(existed).filter(|id| !is_audit_log(id.generation))
     }
 
     /// Whether a transaction had ended anywhere when the period began.

@@ -5,6 +5,7 @@ use tidelog_node::runtime::BATCH_COMPACTION;
 use tidelog_wire::ids::NodeId;
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
+use crate::monitoring::audit;
 use crate::monitoring::health::survey::Survey;
 
 /// Without one of these threads, a node stores no raft entry.
@@ -19,6 +20,17 @@ pub(super) fn stores_entries(report: &NodeReport) -> bool {
     report.stalled.iter().all(|stalled| !FOR_APPENDS.contains(&stalled.task.as_str()))
 }
 
+/// The risk of a task that a tenant can stall alone. `None` for all other tasks.
+fn risk_of_notice(task: &str) -> Option<&'static str> {
+    match task {
+        BATCH_COMPACTION => Some("This loses no record. The partition is not compacted, so it grows."),
+        audit::CREATION => {
+            Some("This loses no record of a channel. But nothing keeps logins, accesses and older changes.")
+        }
+        _ => None,
+    }
+}
+
 fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     report.stalled.first()?;
     let stores = |node: &&NodeId| survey.reports.get(*node).is_some_and(stores_entries);
@@ -28,15 +40,14 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             && group.voters.iter().filter(stores).count() * 2 <= group.voters.len()
     };
     let stopped: Vec<_> = survey.groups.iter().filter(is_stopped).map(|group| group.group).collect();
-    let is_of_tenant = report.stalled.iter().all(|stalled| stalled.task == BATCH_COMPACTION);
-    let (level, risk) = match stopped.is_empty() {
-        true if is_of_tenant => {
-            (NOTICE, "This loses no record. The partition is not compacted, so it grows.")
+    let of_tenants: Option<Vec<&str>> =
+        report.stalled.iter().map(|stalled| risk_of_notice(&stalled.task)).collect();
+    let (level, risk) = match of_tenants.as_deref() {
+        _ if !stopped.is_empty() => {
+            (Level::Unavailable, "This loses no record, but some raft groups can store nothing new.")
         }
-        true => {
-            (Level::Degraded, "This loses no record. The work of these tasks waits, so the disk may fill.")
-        }
-        false => (Level::Unavailable, "This loses no record, but some raft groups can store nothing new."),
+        Some([first, ..]) => (NOTICE, *first),
+        _ => (Level::Degraded, "This loses no record. The work of these tasks waits, so the disk may fill."),
     };
     let node = report.node;
     let tasks = named("task", report.stalled.iter().map(|stalled| format!("`{}`", stalled.task)));

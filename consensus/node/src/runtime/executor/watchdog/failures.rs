@@ -74,7 +74,7 @@ impl Failures {
 }
 
 /// Tells the watchdog of the calling task how an attempt has ended. `subject` tells the steps of one `task` apart.
-pub(crate) fn note_attempt(task: &'static str, subject: impl Display, error: Option<impl Display>) {
+pub fn note_attempt(task: &'static str, subject: impl Display, error: Option<impl Display>) {
     let Some(current) = Watched::current() else { return };
     let watchdog = &current.watchdog;
     if let Some(error) = error {
