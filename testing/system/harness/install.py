@@ -31,6 +31,8 @@ KAFKA = "4.4.0"
 OLD_KAFKA = "3.9.2"
 # The drivers read and write JSON with it.
 JACKSON = "com.fasterxml.jackson.core:jackson-databind:2.21.7"
+# The Java client needs it for tokens, but does not declare that.
+JOSE4J = "org.bitbucket.b_c:jose4j:0.9.6"
 # The oldest Go that builds the drivers.
 GO = (1, 26)
 # A driver runs for seconds, so the virtual machine has to start quickly.
@@ -123,7 +125,7 @@ def node(file):
 
 def java(main, *options):
     """The program `main` that uses the Java client, with more options for the virtual machine."""
-    jars = f"{kafka_jars(KAFKA, 'kafka-clients')}:{maven('jackson', JACKSON)}"
+    jars = f"{kafka_jars(KAFKA, 'kafka-clients')}:{maven('jackson', JACKSON)}:{maven('jose4j', JOSE4J)}"
     line = ["javac", "-cp", jars, "-proc:none", *DRIVERS.glob("*.java")]
     classes = installed("classes", KAFKA + contents(DRIVERS, "*.java"), lambda folder: run(*line, "-d", folder))
     return [*JAVA, *options, "-cp", f"{classes}:{jars}", main]
