@@ -90,19 +90,25 @@ def test_the_doctor_warns_of_a_rule_for_every_user(node):
         assert any("covers every token" in note for note in node.report("doctor")["notes"]) == warns
 
 
-def test_several_issuers_have_their_own_keys_and_names(cluster):
-    """Regression: a node refused the name of AD FS as an issuer, although it had the keys from another place."""
-    adfs, pod = "http://adfs.example.com/adfs/services/trust", Key("pod")
-    pod.publish(cluster).replace(cluster.folder / "pods.json")
+def serve_keys(cluster, key):
+    """Returns an address that has `key` in `pods.json`."""
+    key.publish(cluster).replace(cluster.folder / "pods.json")
     files = functools.partial(SimpleHTTPRequestHandler, directory=cluster.folder)
     server = cluster.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), files))
     background(server.serve_forever)
     cluster.callback(server.shutdown)
+    return f"http://127.0.0.1:{server.server_port}"
+
+
+def test_several_issuers_have_their_own_keys_and_names(cluster):
+    """Regression: a node refused the name of AD FS as an issuer, although it had the keys from another place."""
+    adfs, pod = "http://adfs.example.com/adfs/services/trust", Key("pod")
+    url = serve_keys(cluster, pod)
     (cluster.folder / "issuers.toml").write_text(f"""
         [oidc.issuers]
         adfs = {{ issuer = "{adfs}", audience = "tidelog", jwks_file = "keys.json" }}
-        down = {{ issuer = "down", audience = "tidelog", jwks_url = "http://127.0.0.1:{server.server_port}/none" }}
-        pods = {{ issuer = "k8s", audience = "tidelog", jwks_url = "http://127.0.0.1:{server.server_port}/pods.json" }}
+        down = {{ issuer = "down", audience = "tidelog", jwks_url = "{url}/none" }}
+        pods = {{ issuer = "k8s", audience = "tidelog", jwks_url = "{url}/pods.json" }}
     """)
     start(cluster, KEY, config=cluster.folder / "issuers.toml", access_admins="client:*,user:pods.root")
 
@@ -116,6 +122,31 @@ def test_several_issuers_have_their_own_keys_and_names(cluster):
     assert "E2704" in Sasl(cluster.servers).refusal(KEY.token(iss="k8s"))
     until("the stored keys", (cluster.data(0) / "oidc-keys.pods.json").exists)
     until("the finding names the issuer", lambda: "issuer `down`" in json.dumps(cluster.report("health")))
+
+
+def test_an_issuer_of_the_cluster_settings_owns_its_names_also_after_its_withdrawal(cluster):
+    pod = Key("pod")
+    url = serve_keys(cluster, pod)
+    start(cluster, KEY)
+
+    def configure(**values):
+        cluster.run("cluster", "config", "set", *(f"oidc.issuers.pods.{key}={text}" for key, text in values.items()))
+
+    def check_names():
+        assert "E2830" in Sasl(cluster.servers).refusal(KEY.token(sub="pods.shop"))
+        assert "E2830" in Sasl(cluster.servers).refusal(KEY.token(groups=["pods.programs"]))
+
+    configure(issuer="k8s", audience="tidelog", jwks_url=f"{url}/pods.json", user_prefix="sso.pods.")
+    until("the new issuer", lambda: http(cluster, pod.token(iss="k8s")).status == 200)
+    assert json.load(http(cluster, pod.token(iss="k8s")))["user"] == "sso.pods.shop"
+    assert "E2704" in Sasl(cluster.servers).refusal(pod.token())
+    check_names()
+    cluster.refuses("oidc.user_prefix", "cluster", "config", "set", "oidc.issuers.pods.user_prefix=sso.")
+
+    configure(issuer="")
+    until("the withdrawal", lambda: http(cluster, pod.token(iss="k8s")).status == 401)
+    assert json.load(http(cluster, KEY.token()))["user"] == "sso.shop"
+    check_names()
 
 
 def test_unsafe_settings_are_refused(programs, tmp_path):
