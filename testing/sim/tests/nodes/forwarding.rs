@@ -1,6 +1,7 @@
 //! Changes of the catalogue through a node that does not lead the meta group.
 
 use tidelog_consensus::core::ProposeError;
+use tidelog_state::cluster::settings::SettingsChange;
 
 use super::*;
 
@@ -31,5 +32,39 @@ fn a_creation_whose_answer_is_lost_is_not_sent_again() {
             );
         }
         assert!(unknown > 0 && created > 0, "{unknown} unknown, {created} created");
+    });
+}
+
+/// Regression: the first attempt was applied, and its answer was lost. Another change made the retry stale, and the caller
+/// got that refusal, which says that nothing was changed.
+#[test]
+fn the_refusal_of_a_retry_does_not_deny_the_first_attempt() {
+    let mut cluster = Cluster::new(1);
+    cluster.settings.network.answer_loss_permille = 300;
+    cluster.links = Links::new(Chance::new(1), cluster.settings.network);
+    cluster.play(async |cluster| {
+        cluster.begin().await;
+        cluster.pause(Duration::from_secs(10)).await;
+        let mut unknown = 0;
+        for token in 0..20 {
+            let follows = |node: &NodeHandle| node.leader(GroupId::META) != Some(node.identity().node);
+            let follower = cluster.handles().into_iter().find(follows).unwrap();
+            let revision = follower.catalogue().cluster_settings().revision();
+            let begin = MetaCommand::ChangeSettings(SettingsChange::BeginTrial { token, revision });
+            let cancel = async {
+                cluster
+                    .wait("it is applied", |_| follower.catalogue().cluster_settings().trial() == Some(token))
+                    .await;
+                let cancel =
+                    Command::Meta(MetaCommand::ChangeSettings(SettingsChange::CancelTrial { token }));
+                cluster.done(GroupId::META, cancel, |outcome| *outcome == Outcome::Noted).await;
+            };
+            match tokio::join!(follower.change_catalogue(begin, TIMEOUT), cancel).0 {
+                Ok(Outcome::Noted) => {}
+                Err(ProposeError::MayHaveCommitted { .. }) => unknown += 1,
+                other => panic!("trial {token} has begun, but the caller got {other:?}"),
+            }
+        }
+        assert!(unknown > 0);
     });
 }

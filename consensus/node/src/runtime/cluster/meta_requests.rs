@@ -7,7 +7,8 @@
 //! 3. The receiver checks that the sender may send the command ([`Proposer`]), and proposes it.
 //!
 //! Each attempt has a time limit. The node's own tasks make one attempt, because they check again later what
-//! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client.
+//! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client. An attempt ends at the first
+//! unknown outcome, so only that function must remember one.
 //!
 //! `super::question` has the format of requests and answers.
 
@@ -137,6 +138,14 @@ fn grants_replica(outcome: &Outcome) -> bool {
     is_repeated || !matches!(outcome, Outcome::Refused(_))
 }
 
+/// Whether a command, or a part of it, was refused. The deletion of a channel that is gone has reached its goal.
+fn is_refusal(outcome: &Outcome) -> bool {
+    let is_left =
+        |result: &Result<(), Refusal>| !matches!(result, Ok(()) | Err(Refusal::UnknownGeneration { .. }));
+    matches!(outcome, Outcome::Refused(_))
+        || matches!(outcome, Outcome::ChannelsDeleted(results) if results.iter().any(is_left))
+}
+
 /// How long the leader waits until a command is applied. On slow machines, a fixed time would end every attempt too early.
 fn answer_timeout(node: &NodeHandle) -> Duration {
     ANSWER_MIN.max(node.shared.published.election_timeout())
@@ -187,7 +196,6 @@ async fn follow_hints(
     leader: Option<NodeId>,
     command: MetaCommand,
 ) -> ForwardOutcome {
-    let is_repeatable = command.is_repeatable();
     let question = Question::Propose(command).to_bytes();
     // Members first, because guests know less about the cluster.
     let mut reachable = transport.reachable();
@@ -196,20 +204,17 @@ async fn follow_hints(
     let mut next = leader.or_else(|| others.next());
     let mut last = ForwardOutcome::NotLeader(None);
     for _ in 0..HOPS_MAX {
-        let Some(node) = next else { return last };
-        let answer = ForwardOutcome::of_answer(transport.ask(node, question.clone()).await);
-        next = match &answer {
-            ForwardOutcome::Applied { .. } | ForwardOutcome::Refused { .. } => return answer,
-            ForwardOutcome::Unknown { .. } if !is_repeatable => return answer,
+        let Some(node) = next else { break };
+        last = ForwardOutcome::of_answer(transport.ask(node, question.clone()).await);
+        next = match &last {
+            ForwardOutcome::Applied { .. }
+            | ForwardOutcome::Refused { .. }
+            | ForwardOutcome::Unknown { .. } => break,
             ForwardOutcome::NotLeader(Some(leader)) if *leader != node => Some(*leader),
-            ForwardOutcome::NotLeader(_) | ForwardOutcome::NotNow { .. } | ForwardOutcome::Unknown { .. } => {
+            ForwardOutcome::NotLeader(_) | ForwardOutcome::NotNow { .. } => {
                 others.find(|other| *other != node)
             }
         };
-        // That a later node did nothing does not undo what an earlier one may have done.
-        if !matches!(last, ForwardOutcome::Unknown { .. }) {
-            last = answer;
-        }
     }
     last
 }
@@ -223,8 +228,9 @@ impl NodeHandle {
     /// or longer on slow machines.
     ///
     /// # Errors
-    /// [`ProposeError::MayHaveCommitted`] if any attempt has an unknown outcome. A command that is not
-    /// [repeatable](MetaCommand::is_repeatable) gets no attempt after that. After other errors, nothing was changed.
+    /// [`ProposeError::MayHaveCommitted`] if an attempt has an unknown outcome, and no later one succeeds. A command that is
+    /// not [repeatable](MetaCommand::is_repeatable) gets no later one. After other errors and after a refusal, no attempt has
+    /// changed anything, and none will.
     pub async fn change_catalogue(
         &self,
         command: MetaCommand,
@@ -244,6 +250,8 @@ impl NodeHandle {
             };
             let error = match result {
                 Ok(Outcome::Refused(Refusal::ApplyVersionTooLow { .. })) => ProposeError::NotReady { group },
+                // The earlier attempt may be the reason for this refusal, or may still be applied.
+                Ok(outcome) if is_refusal(&outcome) => return unknown.map_or(Ok(outcome), Err),
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
