@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 use tidelog_client::Start;
 use tidelog_operations::restore::Until;
 use tidelog_state::channels::settings::without_unit;
-use tidelog_wire::ids::Offset;
+use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::limits::{CHANNEL_NAME_BYTES_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use crate::times;
@@ -167,6 +167,14 @@ pub(crate) fn until(text: &str) -> Result<Until, &'static str> {
     )
 }
 
+/// Reads a time.
+pub(crate) fn time(text: &str) -> Result<TimestampMs, &'static str> {
+    times::parse(text, times::now()).ok_or(
+        "expected an age (90s, 15m, 6h, 7d, 2w), or a date with or without a time (2026-12-14, 2026-12-14T10:00, \
+         2026-12-14T10:00+01:00)",
+    )
+}
+
 /// Where a consumer starts.
 pub(crate) fn start(text: &str) -> Result<Start, &'static str> {
     match text {
@@ -223,8 +231,6 @@ pub(crate) fn header(text: &str) -> Result<(Bytes, Option<Bytes>), &'static str>
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::TimestampMs;
-
     use super::*;
 
     /// `certs issue --client ca` overwrote the certificate and the key of the authority.

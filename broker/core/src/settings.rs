@@ -94,6 +94,9 @@ pub trait LocalSettings: Debug + Send + Sync {
     /// Checks that the OIDC provider or the registry answers. It changes nothing.
     fn try_service<'a>(&'a self, section: Section, over: &'a Values) -> BoxFuture<'a, Result<(), String>>;
 
+    /// Fails if the service needs the file of a secret, and the node cannot read it now.
+    fn check_secret<'a>(&'a self, section: Section, over: &'a Values) -> BoxFuture<'a, Result<(), String>>;
+
     /// The store of the archive for a trial. Its use leaves no trace on the node.
     fn open_store(&self, over: &Values) -> Result<Option<Arc<dyn Objects>>, String>;
 
@@ -121,6 +124,8 @@ pub(crate) struct Shared {
     forwarding: Arc<forwarding::Shared>,
     local: OnceLock<Arc<dyn LocalSettings>>,
     applied: Mutex<Applied>,
+    /// The sections whose secret the node could not read at its last check, and why.
+    lacking_secret: Mutex<BTreeMap<Section, String>>,
     trial: Mutex<Option<trial::Trial>>,
 }
 
@@ -149,6 +154,7 @@ impl Shared {
             forwarding: Arc::clone(forwarding),
             local: OnceLock::new(),
             applied: Mutex::default(),
+            lacking_secret: Mutex::default(),
             trial: Mutex::new(None),
         }
     }
@@ -181,11 +187,15 @@ impl Shared {
             UsedSetting { key: ADMINS.to_owned(), value: admins.join(","), source: ValueSource::File };
         let mut own = NodeSettings { revision, used: vec![admins], unusable: Vec::new() };
         for (section, values) in sections {
+            let reason = match values {
+                Ok(values) => {
+                    own.used.extend(values);
+                    self.lacking_secret.lock().get(&section).cloned()
+                }
+                Err(reason) => Some(reason),
+            };
             let (node, section) = (self.own.node(), section.name().to_owned());
-            match values {
-                Ok(values) => own.used.extend(values),
-                Err(reason) => own.unusable.push(UnusableSection { node, section, reason }),
-            }
+            own.unusable.extend(reason.map(|reason| UnusableSection { node, section, reason }));
         }
         Ok(own)
     }

@@ -66,6 +66,8 @@ pub struct Options {
     pub wanted: Wanted,
     /// `None`: all records.
     pub until: Option<Until>,
+    /// When the cluster of the archive was lost. `None`: it may have run until now. A backup does not depend on it.
+    pub lost_at: Option<TimestampMs>,
     /// Whether to restore the users, permissions, quotas and revocations that were removed since an earlier restore.
     pub undo_removals: bool,
 }
@@ -112,13 +114,13 @@ pub async fn run(
     client: &AdminClient,
     archive: &Archive,
     own: ArchiveId,
-    Options { backup, wanted, until, undo_removals }: Options,
+    Options { backup, wanted, until, lost_at, undo_removals }: Options,
     scratch: Scratch,
     progress: Arc<dyn Progress>,
 ) -> Result<Restored> {
     let mut restored = Restored::new(archive.id(), backup.as_ref());
-    let source =
-        Source::open(archive.isolating(), backup.as_ref(), client.clock.wall(), &mut restored).await?;
+    let began = client.clock.wall();
+    let source = Source::open(archive.isolating(), backup.as_ref(), began, &mut restored).await?;
     let existing = match archive.id() == own {
         true => Some(
             client.call(typed::metadata(None)).await?.channels.iter().map(|known| known.generation).collect(),
@@ -163,6 +165,9 @@ pub async fn run(
     });
     let proven = copy_channels(&copier, saved, &mut restored).await?;
     copier.progress.finish();
+    if wanted.is_all() && until.is_none() || restored.partitions.iter().any(|log| log.wants_newest) {
+        restored.missing.extend(source.unarchived_time(lost_at, began));
+    }
     if let Some(defaults) = defaults {
         restored.missing.extend(defaults.finish(&proven).await?);
     }

@@ -10,6 +10,7 @@
 //! | `zones`, `archives` | the zones of the nodes; the directories in which they archive |
 //! | `name` | the name of the cluster |
 //! | [`settings`] | keys of the configuration that must be equal on all nodes |
+//! | [`scheduled_backups`] | the newest backup of the schedule, and the one that is due |
 //! | `stakes` | what the cluster gives up with the data directory of a node |
 //! | `raft_groups` | groups, their replicas, and reports about their members |
 //! | `balance` | settings of the balancing, chosen leaders, moves |
@@ -28,6 +29,7 @@ mod node_state;
 mod nodes;
 mod raft_groups;
 mod recovery;
+pub mod scheduled_backups;
 pub mod settings;
 mod stakes;
 #[cfg(test)]

@@ -44,6 +44,9 @@ pub const AUDIT_VERSION: u16 = 3;
 /// From this apply version on, each node with an archive writes coverage reports.
 pub const COVERAGE_VERSION: u16 = 3;
 
+/// From this version on, the catalogue knows the state of the scheduled backups.
+pub const SCHEDULE_VERSION: u16 = 3;
+
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
 

@@ -1,10 +1,12 @@
 //! Takes backups during the faults of a run, and restores them at its end. Both use the code of the command line.
 //!
 //! 1. A [`Tool`] takes one backup after the other. A backup may fail, and one that runs when the faults end may finish.
+//!    In some runs, the nodes also follow a schedule (`scheduled`).
 //! 2. After the run, each complete backup is restored into a new cluster ([`restore`]).
 //! 3. The checker compares what that cluster serves with the history of the old one (`crate::oracle::backups`).
 
 mod new_cluster;
+mod scheduled;
 mod tool;
 
 use std::sync::Arc;
@@ -20,13 +22,14 @@ use crate::chance::Chance;
 use crate::coverage::Seen;
 use crate::environment::processes::Processes;
 use crate::environment::store::Store;
-use crate::node::Report;
+use crate::node::{Report, SimNode};
 use crate::oracle::Violation;
 use crate::oracle::backups::{COMPLETE, Period};
 use crate::schedule::Micros;
 use crate::settings::Settings;
 use crate::world::{Event, World};
 pub use new_cluster::{RestoredCluster, RestoredLog, restore};
+use scheduled::Scheduled;
 pub use tool::Tool;
 
 /// Time between two looks at a running backup.
@@ -38,6 +41,8 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Debug)]
 pub(crate) struct Backups {
     pub(crate) tool: Arc<Tool>,
+    /// `None` in a run without a schedule.
+    scheduled: Option<Scheduled>,
     chance: Chance,
     /// Whether the pause before the next one has begun.
     has_paused: bool,
@@ -69,17 +74,32 @@ impl Backups {
         (settings.backups.count > 0).then(|| {
             let tool =
                 Tool::new(processes.begin(Arc::default()), chance.fork(1), chance.between(500, 20_000));
-            Self { tool, chance, has_paused: false, running: None, complete: Vec::new() }
+            let scheduled = settings.backups.schedule.map(|_| Scheduled::default());
+            Self { tool, scheduled, chance, has_paused: false, running: None, complete: Vec::new() }
         })
+    }
+
+    /// Call it when a node has started.
+    pub(crate) fn add(&mut self, node: &SimNode) {
+        self.tool.add(node);
+        if let Some(scheduled) = &self.scheduled {
+            scheduled.start_on(node, self.chance.draw());
+        }
     }
 
     /// At the end of a run: describes the backup that still runs.
     pub(crate) fn waiting(&self) -> Option<String> {
+        if self.scheduled.as_ref().is_some_and(|scheduled| !scheduled.has_ended()) {
+            return Some("the schedule of backups has not caught up".to_owned());
+        }
         self.running.as_ref().map(|running| format!("{} has not ended", running.name))
     }
 
     /// When the oldest backup began that is complete, or may become so.
     pub(crate) fn first_began(&self) -> Option<Micros> {
+        if self.scheduled.is_some() {
+            return Some(Micros(0));
+        }
         self.complete.first().map(|first| first.period.began).or_else(|| Some(self.running.as_ref()?.began))
     }
 
@@ -132,7 +152,9 @@ impl World {
 
     /// Restores each complete backup, and checks it.
     pub(crate) fn restore_backups(&mut self) -> Result<(), Violation> {
-        let complete = self.backups.as_ref().map(|backups| backups.complete.clone()).unwrap_or_default();
+        let Some(Backups { complete, scheduled, .. }) = &self.backups else { return Ok(()) };
+        let mut complete = complete.clone();
+        complete.extend(scheduled.iter().flat_map(|scheduled| scheduled.to_restore(self.calm_since)));
         for Complete { name, cluster, period, masters } in complete {
             let named =
                 |Violation { property, seen }| Violation::of(property, format!("{name}, {period:?}: {seen}"));

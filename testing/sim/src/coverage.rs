@@ -279,6 +279,7 @@ counted! {
     ClusterSettingChanged "cluster_settings.changed" "An operator has changed cluster settings.",
     ClusterSettingRefused "cluster_settings.refused" "A change of cluster settings has failed.",
     BackupTaken "backup.complete" "A backup was complete.",
+    ScheduledBackupTaken "backup.scheduled" "The nodes have completed a backup of their schedule.",
     BackupFailed "backup.failed" "A backup has failed.",
     BackupRestored "backup.restored" "A new cluster got the records of a backup.",
     TransactionRestored "backup.transaction_restored" "A restore had a committed transaction.",

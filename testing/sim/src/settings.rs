@@ -75,7 +75,7 @@ pub struct BackupSettings {
     pub pause_micros: u64,
     /// Number of nodes that a backup is restored to.
     pub new_nodes: u64,
-    /// The schedule in the configuration of the nodes. Only scenarios have one.
+    /// The schedule in the configuration of the nodes. Half of the runs with the focus [`Focus::Backups`] have one.
     pub schedule: Option<tidelog_node::runtime::BackupSchedule>,
 }
 

@@ -77,6 +77,8 @@ pub(crate) enum Event {
     DisturbFounding,
     /// Begins a backup, or looks whether the running one has ended.
     Backup,
+    /// The run looks at the scheduled backups.
+    ScheduledBackups,
     /// The same for a command about keys.
     Keys,
     /// The same for a change of cluster settings.
@@ -275,6 +277,9 @@ impl World {
         if self.backups.is_some() {
             self.schedule.after(1_000_000, Event::Backup);
         }
+        if self.settings.backups.schedule.is_some() {
+            self.schedule.after(0, Event::ScheduledBackups);
+        }
         if self.keys.is_some() {
             let delay = 500_000 + self.chance.below(self.settings.encryption.pause_micros);
             self.schedule.after(delay, Event::Keys);
@@ -381,6 +386,10 @@ impl World {
                 self.tend_backups();
                 Ok(())
             }
+            Event::ScheduledBackups => {
+                self.watch_scheduled_backups();
+                Ok(())
+            }
             Event::Keys => {
                 self.tend_keys();
                 Ok(())
@@ -455,7 +464,7 @@ impl World {
         if let Some(running) = &mut state.running {
             running.handle = Some(handle);
         }
-        self.backups.iter().for_each(|backups| backups.tool.add(state));
+        self.backups.iter_mut().for_each(|backups| backups.add(state));
         self.keys.iter().for_each(|keys| keys.tool.add(state));
         self.cluster_settings.iter().for_each(|operator| operator.tool.add(state));
         self.reload_master_keys(node);

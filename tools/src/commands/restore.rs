@@ -12,7 +12,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_messages::protocol::as_cause;
 use tidelog_operations::restore::{self, Ended, Options, Restored, Scratch, Transactions, Until, Wanted};
 use tidelog_operations::{OperationError, Positioned, RestoredAccess};
-use tidelog_wire::ids::Generation;
+use tidelog_wire::ids::{Generation, TimestampMs};
 
 use crate::commands::backup::ArchiveFlags;
 use crate::error::{CliError, Result};
@@ -20,7 +20,7 @@ use crate::online;
 use crate::output::{Answer, Output, printable, row, table};
 use crate::progress::{self, Bar};
 use crate::times;
-use crate::values::{channel_name, until};
+use crate::values::{channel_name, time, until};
 
 /// The flags of `tidelog restore`.
 #[derive(Debug, Args)]
@@ -45,6 +45,10 @@ pub(crate) struct Restore {
     /// age (90s, 15m, 6h, 7d), or a date with or without a time.
     #[arg(long, value_name = "TIME|OFFSET", value_parser = until)]
     until: Option<Until>,
+    /// When the cluster was lost: an age, or a date with a time. The newest state is complete only if the archive reaches to
+    /// within three minutes of it. Default: now.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    lost_at: Option<TimestampMs>,
     /// Directory for four segments at a time. Default: the directory for temporary files.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     scratch: Option<PathBuf>,
@@ -54,9 +58,10 @@ pub(crate) struct Restore {
 }
 
 pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
-    let Restore { place, backup, channels, generation, new_name, until, scratch, undo_removals } = restore;
+    let Restore { place, backup, channels, generation, new_name, until, lost_at, scratch, undo_removals } =
+        restore;
     let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
-    let (admin, options) = (online::admin(client), Options { backup, wanted, until, undo_removals });
+    let (admin, options) = (online::admin(client), Options { backup, wanted, until, lost_at, undo_removals });
     restore::check(&admin, &options).await?;
     let (archive, own) = place.open(client).await?;
     let dir = scratch.unwrap_or_else(std::env::temp_dir);

@@ -130,6 +130,25 @@ fn an_added_node_with_other_administrators_and_without_a_secret_is_reported() {
     assert!(refused.contains("E2812") || refused.contains("schemas.password_file"), "{refused}");
 }
 
+/// Regression: a node read its secrets only at the start and at each use. So a deleted one left the verdict healthy.
+#[test]
+fn a_secret_that_is_deleted_after_the_start_is_a_finding_until_it_is_back() {
+    let folder = tempfile::tempdir().unwrap();
+    let password = folder.path().join("password");
+    std::fs::write(&password, "sesame\n").unwrap();
+    let login = format!("user = \"reader\"\npassword_file = \"{}\"", password.display());
+    let cluster = Cluster::configured(1, &format!("[schemas]\nregistry = \"http://127.0.0.1:1\"\n{login}\n"));
+
+    std::fs::remove_file(&password).unwrap();
+    cluster.wait_for(&["health"], "the finding", |health| {
+        finding(health, "setting_unusable")
+            .is_some_and(|found| found.to_string().contains("schemas.password_file"))
+    });
+
+    std::fs::write(&password, "sesame\n").unwrap();
+    cluster.wait_for(&["health"], "the end of the finding", |health| health["level"] == "healthy");
+}
+
 /// Regression: each node read only its own probe back. So three local directories passed for one archive.
 #[test]
 fn a_directory_that_the_nodes_do_not_share_is_refused() {
@@ -156,6 +175,10 @@ fn a_restore_from_an_archive_that_the_cluster_has_left_does_not_succeed() {
     let away = store.path().with_extension("away");
     std::fs::rename(store.path(), &away).unwrap();
     change(&cluster, &["set", "archive.url="]);
+    let log = cluster.dir().join("node-0/log");
+    tidelog_testkit::eventually("a failed attempt", || {
+        std::fs::read_to_string(&log).unwrap().contains("cannot mark the previous archive")
+    });
     std::fs::rename(&away, store.path()).unwrap();
 
     let new = Cluster::of(1);

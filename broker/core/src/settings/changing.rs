@@ -16,7 +16,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_archive::Objects;
 use tidelog_archive::remote::shared_probe;
-use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::{ClusterConfig, ErrorReply, PassedTrial, Retry, typed};
 use tidelog_state::cluster::settings::{SettingsChange, Values, fit_into_entry, section_of};
 use tidelog_state::command::MetaCommand;
@@ -47,6 +46,7 @@ impl Settings<'_> {
         let mut values = catalogue.cluster_settings().set().clone();
         values.retain(|key, _| !unset.contains(key));
         values.extend(set);
+        check_unset(&catalogue, &values)?;
         self.replace(&catalogue, values).await
     }
 
@@ -122,11 +122,11 @@ impl Settings<'_> {
             check_all_groups(&self.context.open()?.catalogue(), &passed)?;
         }
         let set = MetaCommand::ChangeSettings(SettingsChange::Set { token, values });
-        self.context.change_catalogue(set).await.map(drop).map_err(|error| {
-            // Even a refusal may be that of a repetition, whose first attempt a new leader still commits.
-            tracing::warn!(%error, "the outcome of a change of the cluster settings is unknown");
-            ProposeError::MayHaveCommitted { group: GroupId::META }.into()
-        })
+        match self.context.change_catalogue(set).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.reply().retry == Retry::MayHaveCommitted => Err(error),
+            Err(error) => Err(as_incomplete(error)),
+        }
     }
 
     /// Stores the object that each node must find in a new directory. Returns its store.
@@ -202,6 +202,17 @@ impl Section {
         let names: BTreeSet<&str> = keys.map(|key| section_of(key)).collect();
         Self::ALL.into_iter().filter(|section| names.contains(section.name())).collect()
     }
+}
+
+/// No file shows the values of a removed node. So they return only by their name, or by a revert.
+fn check_unset(catalogue: &Catalogue, values: &Values) -> Result<(), Refusal> {
+    for (key, present) in catalogue.cluster_settings().set() {
+        let hidden = catalogue.setting_of_removed_nodes(key).filter(|hidden| *hidden != present);
+        if let Some(value) = hidden.filter(|_| !values.contains_key(key)) {
+            return Err(Refusal::OfRemovedNode { key: key.clone(), value: value.clone() });
+        }
+    }
+    Ok(())
 }
 
 /// Without a leader, nobody knows whether only the present archive has records of a group.

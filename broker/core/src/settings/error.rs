@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use tidelog_messages::access::Principal;
 use tidelog_messages::protocol::{ErrorCode, ErrorReply, Retry};
+use tidelog_state::cluster::events::quoted;
 use tidelog_state::cluster::settings::SETTINGS_MAX;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
@@ -40,6 +41,12 @@ pub(super) enum Refusal {
          value; nothing was changed: use shorter values, or fewer keys"
     )]
     TooLarge,
+    #[error(
+        "E2806 `{key}` would return to {}, which only the file of a removed node had; nothing was changed: set the value that \
+         you want, or first give all nodes that section in their files",
+        quoted(value)
+    )]
+    OfRemovedNode { key: String, value: String },
 }
 
 impl From<Refusal> for BrokerError {
@@ -50,6 +57,7 @@ impl From<Refusal> for BrokerError {
             Refusal::Unusable { .. }
             | Refusal::OnlyInOldArchive { .. }
             | Refusal::NothingToRevert
+            | Refusal::OfRemovedNode { .. }
             | Refusal::TooLarge => ErrorCode::InvalidRequest,
         };
         Self::Forwarded(ErrorReply::new(code, &refusal, Retry::Never))

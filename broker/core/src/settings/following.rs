@@ -2,9 +2,11 @@
 //!
 //! - It applies each section whose values have changed. If it cannot, it switches the section off, and retries. It never
 //!   keeps the old values, because an operator may have withdrawn that issuer or that store.
+//! - It checks that it can still read its secrets. A service reads its secret for each use, so it stays on without one.
 //! - It shares its file, so that an added node gets the same services.
 //! - As the leader of the meta group, it cancels a trial that nobody continues.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use tidelog_wire::ids::GroupId;
 
 use super::{Applied, LocalSettings, Section, Shared};
 
-/// Pause before a node tries an unusable section again.
+/// Pause before a node tries an unusable section again, and between two checks of its secrets.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Pause between two looks at the shared files and the trial.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -37,6 +39,7 @@ impl Shared {
                 biased;
                 () = shared.own.stopped() => {}
                 () = shared.keep_applying(&handle, local.as_ref()) => {}
+                () = shared.keep_checking_secrets(&handle, local.as_ref()) => {}
                 () = shared.keep_proposing(&handle, local.file()) => {}
             }
         }));
@@ -82,6 +85,24 @@ impl Shared {
         }
         handle.note_settings_applied(applied.revision);
         *self.applied.lock() = applied;
+    }
+
+    async fn keep_checking_secrets(&self, handle: &NodeHandle, local: &dyn LocalSettings) {
+        let file = local.file();
+        loop {
+            self.own.effects().sleep(RETRY_AFTER).await;
+            let over = {
+                let catalogue = handle.catalogue();
+                catalogue.cluster_settings().over_file(&file, catalogue.cluster_settings().set())
+            };
+            let mut lacking = BTreeMap::new();
+            for section in Section::ALL {
+                if let Err(reason) = local.check_secret(section, &over).await {
+                    lacking.insert(section, reason);
+                }
+            }
+            *self.lacking_secret.lock() = lacking;
+        }
     }
 
     async fn keep_proposing(&self, handle: &NodeHandle, file: Values) {

@@ -1,16 +1,20 @@
 //! Takes the backups of a schedule, and notices a missed one.
 //!
 //! Each node runs this task, and only the leader of the meta group acts. The name of a backup follows from the time at which it
-//! is due. So the store says whether it exists, and a new leader needs no state:
-//! 1. If the store lacks the last backup that was due, the leader takes it, also hours later. It takes no older one.
+//! is due, so the store says whether it exists:
+//! 1. If the store lacks the last backup that was due, and any later one, the leader takes it, also hours later. It takes no
+//!    older one.
 //! 2. It repeats a failed attempt after a growing pause.
-//! 3. After [`GRACE`], it reports the backup as missed if an attempt has failed, or if the one before is missing too.
+//! 3. It keeps the catalogue informed. Its successor continues from there, also if the store is down.
+//!
+//! Each node reports the backup as missed once the cluster has waited for a whole interval, or for [`GRACE_TICKS`] if an attempt
+//! has failed. Only the time of waiting counts, so a new schedule misses nothing in the past. Below apply version 3, the catalogue
+//! knows nothing, and only the leader reports.
 //!
 //! A node that loses the leadership finishes its attempt. If its successor takes the same backup, only one of them completes it.
 //!
 //! Not here: the steps of a backup (`super`), and the deletion of expired ones (`tidelog_node::maintenance`).
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -19,7 +23,10 @@ use tidelog_archive::BackupName;
 use tidelog_messages::protocol::{EVENT_TEXT_BYTES_MAX, MissedBackup};
 use tidelog_node::runtime::{BackupSchedule, NodeHandle};
 use tidelog_state::cluster::events::one_line;
-use tidelog_wire::ids::{GroupId, TimestampMs};
+use tidelog_state::cluster::scheduled_backups::{AwaitedBackup, ScheduledBackups};
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::versions::SCHEDULE_VERSION;
+use tidelog_wire::ids::{GroupId, Term, TimestampMs};
 
 use super::{Options, take};
 use crate::client::AdminClient;
@@ -29,15 +36,17 @@ use crate::error::OperationError;
 const PREFIX: &str = "scheduled-";
 /// Time between two looks at the schedule.
 const TICK: Duration = Duration::from_secs(5);
-/// A listing that has the backup counts for this time. Somebody may delete it, or choose another store.
-const LISTING_KEPT: Duration = Duration::from_secs(60);
+/// Ticks are shorter if an interval would have fewer of them. Only the simulator has such intervals.
+const INTERVAL_TICKS_MIN: u32 = 24;
+/// A listing that has the backup counts for this time. Somebody may delete the backup.
+const LISTING_TICKS: u32 = 12;
 /// An attempt fails after this time without progress.
-const TIMEOUT: Duration = Duration::from_secs(300);
-/// Pause after the first failed attempt. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(900);
-/// A leader has this long to catch up before it reports a backup as missed.
-const GRACE: Duration = Duration::from_secs(60);
+const TIMEOUT_TICKS: u32 = 60;
+/// Pause after the first failed attempt. It doubles up to [`PAUSE_TICKS_MAX`].
+const PAUSE_TICKS: u32 = 2;
+const PAUSE_TICKS_MAX: u32 = 180;
+/// The cluster has this long to make up for a failed attempt.
+const GRACE_TICKS: u32 = 12;
 
 /// Follows the schedule of `node` until the future is dropped. `client` must be an administrator. `seed` is a random number.
 /// `date` turns a time into the end of a name, such as `20261226-0200`. Its results must sort by time.
@@ -47,59 +56,50 @@ pub async fn run(client: AdminClient, node: NodeHandle, date: fn(TimestampMs) ->
         node,
         date,
         random: Rng::with_seed(seed),
-        complete: None,
-        listed_at: Duration::ZERO,
-        listing: None,
-        waiting: None,
+        led_in: None,
+        backups: None,
+        attempts: Attempts::default(),
     };
     loop {
-        task.client.sleep(TICK).await;
+        task.client.sleep(task.ticks(1)).await;
         Box::pin(task.run_pass()).await;
         task.report();
     }
 }
 
-/// The task and its memory. That ends with the leadership.
+/// The task and its memory.
 struct Task {
     client: AdminClient,
     node: NodeHandle,
     date: fn(TimestampMs) -> String,
     random: Rng,
-    /// The complete scheduled backups. `None` before the first listing.
-    complete: Option<BTreeSet<String>>,
-    listed_at: Duration,
+    /// The term in which this node has last led the meta group. The next two fields belong to it.
+    led_in: Option<Term>,
+    /// What the catalogue should have.
+    backups: Option<ScheduledBackups>,
+    attempts: Attempts,
+}
+
+/// The work of a leader for one store and one schedule.
+#[derive(Default)]
+struct Attempts {
+    /// The URL of the store, and the schedule.
+    of: Option<(String, BackupSchedule)>,
+    /// Until when the last listing counts, by the monotonic clock.
+    listing_expires: Duration,
     /// A listing that the store has not answered yet. It blocks a thread, so there is only one.
     listing: Option<BoxFuture<'static, Option<Vec<BackupName>>>>,
-    waiting: Option<Waiting>,
+    /// When the next attempt may begin, by the same clock.
+    next: Duration,
+    /// The pause before it. 0 unless the last one has failed.
+    pause_ticks: u32,
 }
 
-/// The store lacks the last backup that was due.
-struct Waiting {
-    /// When the first one was due that this node has waited for.
-    due: TimestampMs,
-    /// Since when it waits, by the monotonic clock.
-    since: Duration,
-    /// Why the last attempt has failed.
-    error: Option<String>,
-    next_attempt: Duration,
-    pause: Duration,
-}
-
-/// The times at which the last two backups were due.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Due {
-    last: TimestampMs,
-    previous: TimestampMs,
-}
-
-impl Due {
-    fn at(now: TimestampMs, schedule: BackupSchedule) -> Self {
-        let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        let every = ms(schedule.every).max(1);
-        let late = now.get().saturating_sub(ms(schedule.offset)).rem_euclid(every);
-        let last = now.get().saturating_sub(late);
-        Self { last: TimestampMs(last), previous: TimestampMs(last.saturating_sub(every)) }
-    }
+/// When the last backup was due.
+fn last_due(now: TimestampMs, schedule: BackupSchedule) -> TimestampMs {
+    let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+    let late = now.get().saturating_sub(ms(schedule.offset)).rem_euclid(ms(schedule.every).max(1));
+    TimestampMs(now.get().saturating_sub(late))
 }
 
 impl Task {
@@ -107,60 +107,85 @@ impl Task {
         format!("{PREFIX}{}", (self.date)(due))
     }
 
-    /// The schedule, if this node must follow it now.
-    fn duty(&self) -> Option<(BackupSchedule, Due)> {
-        let leads = self.node.leader(GroupId::META) == Some(self.node.identity().node);
-        let schedule = self.node.backup_schedule().filter(|_| leads)?;
-        Some((schedule, Due::at(self.node.cluster_time()?, schedule)))
+    fn ticks(&self, count: u32) -> Duration {
+        let schedule = self.node.backup_schedule();
+        schedule.map_or(TICK, |schedule| TICK.min(schedule.every / INTERVAL_TICKS_MIN)) * count
+    }
+
+    /// The term in which this node leads the meta group now, with a current catalogue.
+    fn term(&self) -> Option<Term> {
+        self.node.status(GroupId::META).filter(|status| status.serves).map(|status| status.term)
+    }
+
+    /// Whether the memory of this task is that of the present leader.
+    fn leads(&self) -> bool {
+        self.led_in.is_some() && self.led_in == self.term()
     }
 
     async fn run_pass(&mut self) {
-        let Some((schedule, due)) = self.duty() else {
-            self.complete = None;
-            self.waiting = None;
-            return;
-        };
-        let name = self.name_of(due.last);
-        if !self.is_missing(&name).await {
-            self.waiting = None;
+        let Some(term) = self.term() else { return };
+        if self.led_in.replace(term) != Some(term) {
+            self.backups = self.node.catalogue().scheduled_backups().cloned();
+            self.attempts = Attempts::default();
+        }
+        let of = self.node.archive_url().zip(self.node.backup_schedule());
+        if self.attempts.of != of {
+            self.attempts = Attempts { of, ..Attempts::default() };
+        }
+        match (self.node.backup_schedule(), self.node.cluster_time()) {
+            (Some(schedule), Some(now)) => self.catch_up(schedule, now).await,
+            (Some(_), None) => {}
+            (None, _) => self.backups = None,
+        }
+        self.tell_cluster().await;
+    }
+
+    /// Makes one attempt, if the store is known to lack the last backup. During an outage the last listing counts.
+    async fn catch_up(&mut self, schedule: BackupSchedule, now: TimestampMs) {
+        let due = last_due(now, schedule);
+        let name = self.name_of(due);
+        let has_it = |backups: &ScheduledBackups| backups.newest.as_ref() >= Some(&name);
+        if self.client.now() >= self.attempts.listing_expires || !self.backups.as_ref().is_some_and(has_it) {
+            self.list(now).await;
+        }
+        let Some(backups) = &mut self.backups else { return };
+        if has_it(backups) {
+            backups.awaited = None;
+            (self.attempts.next, self.attempts.pause_ticks) = Default::default();
             return;
         }
-        let now = self.client.now();
-        let first = Waiting { due: due.last, since: now, error: None, next_attempt: now, pause: PAUSE };
-        if now < self.waiting.get_or_insert(first).next_attempt {
+        let awaited = backups.awaited.get_or_insert(AwaitedBackup { due, since: now, error: String::new() });
+        // The time may have been set back.
+        awaited.since = awaited.since.min(now);
+        if self.client.now() < self.attempts.next {
             return;
         }
+        self.tell_cluster().await;
         match self.attempt(name.clone(), schedule).await {
             Ok(()) => {
-                self.complete.get_or_insert_default().insert(name);
-                self.waiting = None;
+                self.backups = Some(ScheduledBackups { newest: Some(name), awaited: None });
+                self.attempts = Attempts::default();
             }
             Err(error) => self.note_failure(&error.to_string()),
         }
     }
 
-    /// Whether the store is known to lack the backup. During an outage the last listing counts.
-    async fn is_missing(&mut self, name: &str) -> bool {
-        let is_fresh = self.client.now().saturating_sub(self.listed_at) < LISTING_KEPT;
-        if is_fresh && self.complete.as_ref().is_some_and(|complete| complete.contains(name)) {
-            return false;
-        }
-        if let Some(names) = self.list().await {
-            self.listed_at = self.client.now();
-            let names = names.iter().map(ToString::to_string);
-            self.complete = Some(names.filter(|name| name.starts_with(PREFIX)).collect());
-        }
-        self.complete.as_ref().is_some_and(|complete| !complete.contains(name))
-    }
-
-    /// The complete backups. `None` if the store fails, or has not answered yet.
-    async fn list(&mut self) -> Option<Vec<BackupName>> {
-        let node = self.node.clone();
-        let listing =
-            self.listing.get_or_insert_with(|| Box::pin(async move { node.complete_backups().await }));
-        let listed = self.client.executor.timeout(TICK, listing).await.ok()?;
-        self.listing = None;
-        listed
+    /// Finds the newest backup, unless the store fails or has not answered yet.
+    async fn list(&mut self, now: TimestampMs) {
+        let (node, within) = (self.node.clone(), self.ticks(1));
+        let listing = self
+            .attempts
+            .listing
+            .get_or_insert_with(|| Box::pin(async move { node.complete_backups().await }));
+        let Ok(listed) = self.client.executor.timeout(within, listing).await else { return };
+        self.attempts.listing = None;
+        let Some(names) = listed else { return };
+        self.attempts.listing_expires = self.client.now().saturating_add(self.ticks(LISTING_TICKS));
+        // A name from a clock that was ahead must not stand in for the backups until then.
+        let latest = self.name_of(now);
+        let names = names.iter().map(ToString::to_string);
+        let newest = names.filter(|name| name.starts_with(PREFIX) && *name <= latest).max();
+        self.backups.get_or_insert_default().newest = newest;
     }
 
     /// Takes a backup, and keeps the report current meanwhile.
@@ -171,13 +196,13 @@ impl Task {
             // A backup must outlive the next one, which may be late.
             keep: schedule.keep.map(|keep| keep.max(schedule.every.saturating_mul(2))),
             reads_back: schedule.reads_back,
-            timeout: TIMEOUT,
+            timeout: self.ticks(TIMEOUT_TICKS),
             seed: self.random.u64(..),
         };
         let client = self.client.clone();
         let mut taking = Box::pin(take(&client, options, &()));
         loop {
-            match client.executor.timeout(TICK, &mut taking).await {
+            match client.executor.timeout(self.ticks(1), &mut taking).await {
                 Ok(taken) => return taken.map(drop),
                 Err(_) => self.report(),
             }
@@ -185,10 +210,25 @@ impl Task {
     }
 
     fn note_failure(&mut self, error: &str) {
-        let Some(waiting) = &mut self.waiting else { return };
-        waiting.error = Some(one_line(error, EVENT_TEXT_BYTES_MAX));
-        waiting.next_attempt = self.client.now().saturating_add(waiting.pause);
-        waiting.pause = waiting.pause.saturating_mul(2).min(PAUSE_MAX);
+        if let Some(awaited) = self.backups.as_mut().and_then(|backups| backups.awaited.as_mut()) {
+            awaited.error = one_line(error, EVENT_TEXT_BYTES_MAX);
+        }
+        self.attempts.pause_ticks = (self.attempts.pause_ticks * 2).clamp(PAUSE_TICKS, PAUSE_TICKS_MAX);
+        self.attempts.next = self.client.now().saturating_add(self.ticks(self.attempts.pause_ticks));
+    }
+
+    /// Brings the catalogue up to date. The next pass makes up for a failure.
+    fn tell_cluster(&self) -> impl Future<Output = ()> + use<> {
+        let command = Command::Meta(MetaCommand::ReportBackups(self.backups.clone()));
+        let is_needed = self.leads()
+            && self.node.catalogue().scheduled_backups() != self.backups.as_ref()
+            && self.node.readers().apply_version(GroupId::META) >= SCHEDULE_VERSION;
+        let submitted = is_needed.then(|| self.node.submit(GroupId::META, command, self.ticks(1)));
+        async move {
+            if let Some(submitted) = submitted {
+                drop(submitted.await);
+            }
+        }
     }
 
     fn report(&self) {
@@ -196,18 +236,14 @@ impl Task {
     }
 
     fn missed(&self) -> Option<MissedBackup> {
-        let (schedule, due) = self.duty()?;
-        let waiting = self.waiting.as_ref()?;
-        let waited = self.client.now().saturating_sub(waiting.since);
-        let newest = self.complete.as_ref()?.range(..self.name_of(due.last)).next_back();
-        let has_skipped =
-            newest.map_or(waited >= schedule.every, |newest| *newest < self.name_of(due.previous));
-        let is_missed = waited >= GRACE && (waiting.error.is_some() || has_skipped);
-        is_missed.then(|| MissedBackup {
-            due: waiting.due,
-            newest: newest.cloned(),
-            error: waiting.error.clone(),
-        })
+        let (schedule, catalogue) = (self.node.backup_schedule()?, self.node.catalogue());
+        let backups = if self.leads() { self.backups.as_ref() } else { catalogue.scheduled_backups() }?;
+        let AwaitedBackup { due, since, error } = backups.awaited.clone()?;
+        let waited_ms = self.node.cluster_time()?.get().saturating_sub(since.get());
+        let error = Some(error).filter(|error| !error.is_empty());
+        let limit = if error.is_some() { self.ticks(GRACE_TICKS) } else { schedule.every };
+        let is_missed = Duration::from_millis(waited_ms.try_into().ok()?) >= limit;
+        is_missed.then(|| MissedBackup { due, newest: backups.newest.clone(), error })
     }
 }
 
@@ -221,12 +257,11 @@ mod tests {
         let due = |now: i64, hours: u64| {
             let every = Duration::from_secs(hours * 3600);
             let offset = Duration::from_secs(2 * 3600);
-            let due =
-                Due::at(TimestampMs(now), BackupSchedule { every, offset, keep: None, reads_back: true });
-            [due.previous, due.last].map(|time| time.get() / HOUR)
+            last_due(TimestampMs(now), BackupSchedule { every, offset, keep: None, reads_back: true }).get()
+                / HOUR
         };
-        assert_eq!(due(50 * HOUR - 1, 24), [2, 26]);
-        assert_eq!(due(50 * HOUR, 24), [26, 50]);
-        assert_eq!(due(63 * HOUR, 6), [56, 62]);
+        assert_eq!(due(50 * HOUR - 1, 24), 26);
+        assert_eq!(due(50 * HOUR, 24), 50);
+        assert_eq!(due(63 * HOUR, 6), 62);
     }
 }

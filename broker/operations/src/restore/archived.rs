@@ -198,6 +198,7 @@ impl Copier {
             chain,
             compared,
             covered: read.covered(),
+            wants_newest: read.wants_newest(),
             lost,
             removed,
             ended,

@@ -3,7 +3,11 @@
 //! The checkpoint of a group names the end of each log, so a restore knows which records are lost. That is worth nothing if
 //! the checkpoint is stale. So a restore of the newest state asks the coverage reports of the nodes, and is not complete if
 //! - nobody was archiving the group of a partition, or its newest checkpoint is gone,
-//! - no checkpoint has the partition.
+//! - no checkpoint has the partition,
+//! - all reports end long before the loss of the cluster.
+//!
+//! The store looks the same whether all nodes were lost or have lost the store. Only the operator knows which it was. So the
+//! cluster counts as running until now, unless the operator says when it was lost.
 //!
 //! A backup needs no reports, because it has everything that was acknowledged before it began.
 //!
@@ -19,6 +23,10 @@ use super::plan::SavedLog;
 use super::reading::Reading;
 use super::source::{Source, contents_of};
 
+/// The reports of a cluster that archives end at most this long before its loss, in ms. They need about 45 s. The rest is for
+/// an operator who knows only the minute.
+const REPORTS_LAG_MS_MAX: i64 = 180_000;
+
 /// How far a restored partition lacks nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Covered {
@@ -31,6 +39,8 @@ pub struct Covered {
 /// What the archive knows about the time behind the last checkpoint of a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tail {
+    /// Whether the log could get further records.
+    is_open: bool,
     /// The log had no further record before this time.
     empty_until: Option<TimestampMs>,
     /// Why it may have had records for long that the archive has no trace of.
@@ -61,6 +71,7 @@ impl Source {
         let current = self.coverage.get(&group).and_then(|known| known.current).filter(is_read);
         let is_unknown = is_live && !self.state.logs.contains_key(&log);
         Tail {
+            is_open: true,
             empty_until: current.map(|current| current.time),
             doubt: self.doubt(group).or(is_unknown.then_some(Doubt::NoCheckpoint)),
         }
@@ -74,6 +85,22 @@ impl Source {
             self.doubt(group).map(|doubt| format!("the last changes of {}: {doubt}", contents_of(group)))
         };
         groups.into_iter().filter_map(describe).collect()
+    }
+
+    /// What is unknown if the archive ends long before the loss of the cluster. `None` without reports.
+    pub(super) fn unarchived_time(&self, lost_at: Option<TimestampMs>, now: TimestampMs) -> Option<String> {
+        let end = self.coverage.values().filter_map(|known| known.archived).max()?;
+        let gap_ms = lost_at.unwrap_or(now).get().saturating_sub(end.get());
+        let when = match lost_at {
+            Some(_) => "--lost-at, so no node was archiving then",
+            None => {
+                "now, and cannot show whether the cluster was lost then or has only lost the store; if it was lost, \
+                     repeat the command with --lost-at and the time of the loss"
+            }
+        };
+        (gap_ms > REPORTS_LAG_MS_MAX).then(|| {
+            format!("any later records and changes: the archive ends {} min before {when}", gap_ms / 60_000)
+        })
     }
 
     fn doubt(&self, group: GroupId) -> Option<Doubt> {
@@ -121,6 +148,11 @@ impl ReadLog<'_> {
             Until::Offset(offset) => offset <= self.end,
         };
         self.reading.stopped_at.is_some() || self.until.is_some_and(is_reached)
+    }
+
+    /// Whether the restore wants records that the log may have got behind the end of the archive.
+    pub(super) fn wants_newest(&self) -> bool {
+        self.saved.tail.is_open && !self.has_reached_until()
     }
 
     /// The wanted records of which the archive may have no trace.

@@ -70,6 +70,9 @@ pub struct RestoredLog {
     /// Offsets that retention or a trim has removed since. For a backup: only from the copy, during the restore.
     /// With `--until`, also those that it had removed before.
     pub removed: Ranges,
+    /// Whether records behind the end of the archive would belong to it.
+    #[serde(skip)]
+    pub(super) wants_newest: bool,
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]
     pub(super) ended: Option<Ended>,

@@ -56,6 +56,8 @@ const WITH_KEYS: u16 = 10;
 const WITH_SETTINGS: u16 = 11;
 /// The version of the catalogue of a cluster with an audit log.
 const WITH_AUDIT: u16 = 12;
+/// The version of the catalogue of a cluster with a schedule of backups.
+const WITH_SCHEDULE: u16 = 13;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -144,6 +146,7 @@ impl Catalogue {
     /// | `keys`            | list | from version 10 on, optional: see `docs/formats/raft-log.md` |
     /// | `cluster_settings` | list | from version 11 on: see `docs/formats/raft-log.md` |
     /// | `audit`           | list | from version 12 on, optional: generation (8), last sequence number (8), list of: sequence number (8), event, optional text address; ascending |
+    /// | `scheduled_backups` | list | from version 13 on, optional: see `docs/formats/raft-log.md` |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -201,12 +204,17 @@ impl Catalogue {
         if self.state_version() >= WITH_AUDIT {
             out.put(&self.audit);
         }
+        if self.state_version() >= WITH_SCHEDULE {
+            out.put(&self.scheduled_backups);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.audit.is_some() {
+        if self.scheduled_backups.is_some() {
+            WITH_SCHEDULE
+        } else if self.audit.is_some() {
             WITH_AUDIT
         } else if self.cluster_settings.revision() > 0 {
             WITH_SETTINGS
@@ -240,7 +248,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_AUDIT).contains(&version) {
+        if !(STATE_VERSION..=WITH_SCHEDULE).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -320,6 +328,9 @@ impl Catalogue {
         }
         if version >= WITH_AUDIT {
             self.audit = from.get("audit")?;
+        }
+        if version >= WITH_SCHEDULE {
+            self.scheduled_backups = from.get("scheduled_backups")?;
         }
         // The field that knows the generations of audit logs comes after the channels.
         if self.channels.keys().chain(self.ended.keys()).any(|generation| !self.was_minted(*generation)) {

@@ -7,8 +7,9 @@
 //! 2. Its own file, if that has the section.
 //! 3. The section that other nodes have shared from their files.
 //!
-//! A shared section changes or ends only when the last member that gave it has changed its file. So it outlasts the
-//! replacement of all these members, and the file of a new node cannot redirect the others.
+//! A shared section changes or ends when the last member that gave it has changed its file. It outlasts the removal of all
+//! these members for as long as any member has no such section of its own. So neither a removal nor the file of a new node
+//! redirects the others, and a section that nobody uses cannot come back.
 //!
 //! An administrator's values take effect only at the end of their trial. Any other change ends that trial.
 //!
@@ -69,11 +70,31 @@ struct SharedSection {
     values: Values,
     /// The data directories of the nodes whose files have exactly these values.
     givers: BTreeSet<Incarnation>,
+    /// Those of the nodes whose files have other values.
+    others: BTreeSet<Incarnation>,
+}
+
+impl SharedSection {
+    /// Notes the section in the file of a member. Returns whether this one stays.
+    fn note_file(&mut self, member: Incarnation, values: &Values, members: &BTreeSet<Incarnation>) -> bool {
+        let was_used = !members.is_subset(&self.others);
+        let was_giver = self.givers.contains(&member);
+        for nodes in [&mut self.givers, &mut self.others] {
+            nodes.retain(|node| *node != member && members.contains(node));
+        }
+        if *values == self.values {
+            self.givers.insert(member);
+        } else if !values.is_empty() {
+            self.others.insert(member);
+        }
+        let is_withdrawn = was_giver && self.givers.is_empty();
+        was_used && !is_withdrawn && !members.is_subset(&self.others)
+    }
 }
 
 encode_struct! {
     ClusterSettings { revision, trial, set: map SETTINGS_MAX, previous, shared: map SECTIONS_MAX }
-    SharedSection { values: map SETTINGS_MAX, givers: set items(NODES_MAX) }
+    SharedSection { values: map SETTINGS_MAX, givers: set items(NODES_MAX), others: set items(NODES_MAX) }
 }
 
 /// The text before the first dot of `key`.
@@ -187,20 +208,13 @@ impl ClusterSettings {
         values: Values,
         members: &BTreeSet<Incarnation>,
     ) {
-        if let Some(shared) = self.shared.get_mut(section) {
-            let agrees = shared.values == values;
-            let has_changed = if agrees { shared.givers.insert(giver) } else { shared.givers.remove(&giver) };
-            if !has_changed {
-                return;
-            }
-            shared.givers.retain(|giver| members.contains(giver));
-            if !shared.givers.is_empty() {
-                return;
-            }
-            self.shared.remove(section);
+        if self.shared.get_mut(section).is_some_and(|shared| shared.note_file(giver, &values, members)) {
+            return;
         }
+        self.shared.remove(section);
         if !values.is_empty() && self.shared.len() < SECTIONS_MAX {
-            self.shared.insert(section.to_owned(), SharedSection { values, givers: BTreeSet::from([giver]) });
+            let (givers, others) = (BTreeSet::from([giver]), BTreeSet::new());
+            self.shared.insert(section.to_owned(), SharedSection { values, givers, others });
         }
     }
 
@@ -238,6 +252,13 @@ impl Catalogue {
         let mut settings = self.cluster_settings().clone();
         settings.share_file(giver, file, &self.member_incarnations());
         settings != *self.cluster_settings
+    }
+
+    /// The shared value of `key`, if only the files of removed nodes had it.
+    #[must_use]
+    pub fn setting_of_removed_nodes(&self, key: &str) -> Option<&String> {
+        let shared = self.cluster_settings.shared.get(section_of(key))?;
+        shared.values.get(key).filter(|_| shared.givers.is_disjoint(&self.member_incarnations()))
     }
 
     pub(crate) fn change_settings(&mut self, change: SettingsChange) -> Result<Outcome, Refusal> {

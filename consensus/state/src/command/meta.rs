@@ -17,6 +17,7 @@ use crate::audit::AuditCommand;
 use crate::channels::settings::{Setting, Settings};
 use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
+use crate::cluster::scheduled_backups::ScheduledBackups;
 use crate::cluster::settings::SettingsChange;
 use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, Want};
 use crate::keys::KeyChange;
@@ -167,6 +168,8 @@ encode_enum! {
         37 = ChangeSettings(change: SettingsChange) since 3 => Member,
         /// Creates the audit log, or says which changes it has.
         38 = ChangeAudit(command: AuditCommand) since 3 => Member,
+        /// Replaces what is known about the backups of the schedule.
+        39 = ReportBackups(backups: Option<ScheduledBackups>) since 3 => Leader,
     }
 }
 

@@ -35,6 +35,7 @@ use crate::audit::{self, is_audit_log};
 use crate::channels::settings::Settings;
 use crate::channels::{Channel, EndedGeneration, RecentEnds};
 use crate::cluster::events::{self, FailedDrill};
+use crate::cluster::scheduled_backups::ScheduledBackups;
 use crate::cluster::settings::ClusterSettings;
 use crate::cluster::{BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
 use crate::command::{Audited, MetaCommand};
@@ -107,6 +108,7 @@ pub struct Catalogue {
     pub(crate) cluster_settings: Arc<ClusterSettings>,
     /// `None` until the cluster has an audit log.
     pub(crate) audit: Option<audit::Outbox>,
+    pub(crate) scheduled_backups: Option<ScheduledBackups>,
 }
 
 impl Catalogue {
@@ -168,6 +170,7 @@ impl Catalogue {
             keys: None,
             cluster_settings: Arc::default(),
             audit: None,
+            scheduled_backups: None,
         }
     }
 
@@ -222,6 +225,7 @@ impl Catalogue {
             MetaCommand::ChangeKeys(change) => self.change_keys(change),
             MetaCommand::ChangeSettings(change) => self.change_settings(change),
             MetaCommand::ChangeAudit(command) => self.change_audit(command),
+            MetaCommand::ReportBackups(backups) => Ok(self.report_backups(backups)),
             MetaCommand::MintProducer => self.mint_producer(),
             MetaCommand::ClaimConsumerGroups { group, above, names } => {
                 self.claim_consumer_groups(group, above, names)

@@ -208,7 +208,7 @@ impl Environment for NodeEnvironment {
 }
 
 /// Clients see the error, so it names only the key.
-async fn read(key: &str, path: Option<PathBuf>) -> Result<Option<String>, String> {
+pub(super) async fn read(key: &str, path: Option<PathBuf>) -> Result<Option<String>, String> {
     let Some(path) = path else { return Ok(None) };
     let text = tokio::task::spawn_blocking(move || read_text(&OsStorage, &path).ok()).await.ok().flatten();
     text.map(Some).ok_or_else(|| format!("the node cannot read `{key}`"))

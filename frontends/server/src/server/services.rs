@@ -111,6 +111,23 @@ impl LocalSettings for Services {
         })
     }
 
+    fn check_secret<'a>(&'a self, section: Section, over: &'a Values) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let used = || self.settings(section, over).ok();
+            let secret = match section {
+                Section::Archive => None,
+                Section::Oidc => used()
+                    .filter(|used| used.oidc_issuer.is_some())
+                    .map(|used| ("oidc.console.secret_file", used.oidc_secret_file)),
+                Section::Schemas => used()
+                    .filter(|used| used.schemas_registry.is_some())
+                    .map(|used| ("schemas.password_file", used.schemas_password_file)),
+            };
+            let Some((key, path)) = secret else { return Ok(()) };
+            oidc::read(key, path).await.map(drop)
+        })
+    }
+
     fn open_store(&self, over: &Values) -> Result<Option<Arc<dyn Objects>>, String> {
         self.archive_settings(over)?.archive_url.map(|url| remote::open(&url)).transpose().map_err(text)
     }

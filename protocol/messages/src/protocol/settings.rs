@@ -83,7 +83,7 @@ pub struct UsedSetting {
     pub source: ValueSource,
 }
 
-/// A section that a node has switched off, because it cannot use its values.
+/// A section whose values a node cannot use. It has switched the section off, unless it only lacks a secret that it had before.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct UnusableSection {
     /// The node.

@@ -208,7 +208,8 @@ impl World<'_> {
     ) -> Result<(Report, Vec<WorkerResults>)> {
         let channel = if is_all { CHANNEL.to_owned() } else { format!("copy-{}", self.unique()) };
         let (url, backup) = (lost.store.url(), backup.map(|number| format!("ledger-{number}")));
-        let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name];
+        let lost_at = lost.time_flag();
+        let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name, &lost_at];
         arguments.extend(backup.iter().flat_map(|name| ["--backup", name]));
         arguments.extend(["--channel", CHANNEL, "--as", &channel].into_iter().filter(|_| !is_all));
         // In other channels, retention could remove records between two attempts.

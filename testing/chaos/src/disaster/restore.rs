@@ -32,7 +32,8 @@ impl World<'_> {
                 self.site.ask(&["backup", "list", "--from", &url, "--cluster", &lost.name]).await?;
             ensure_none(check_list(&lost.model, &listed))?;
         }
-        let mut arguments = vec!["restore", "--from", &url];
+        let lost_at = lost.time_flag();
+        let mut arguments = vec!["restore", "--from", &url, &lost_at];
         arguments.extend(backup.iter().flat_map(|backup| ["--backup", &backup.name]));
         if lost.store.clusters().iter().any(|name| *name != self.site.name && *name != lost.name) {
             self.restore_without_cluster(&arguments).await?;
@@ -75,7 +76,10 @@ impl World<'_> {
         let url = lost.store.url();
         let ran = self
             .site
-            .run(&[&["restore", "--from", &url, "--cluster", &lost.name], arguments].concat())
+            .run(
+                &[&["restore", "--from", &url, "--cluster", &lost.name, &lost.time_flag()], arguments]
+                    .concat(),
+            )
             .await?;
         let text = format!("restore {}: {} {:?}", arguments.join(" "), ran.text(), ran.json::<Report>());
         self.history.note(&text);

@@ -96,6 +96,14 @@ pub(super) struct Lost {
     pub(super) store: Store,
     /// Its name in the archive.
     pub(super) name: String,
+    at: Instant,
+}
+
+impl Lost {
+    /// The flag that tells a restore when it was lost.
+    pub(super) fn time_flag(&self) -> String {
+        format!("--lost-at={}s", self.at.elapsed().as_secs() + 1)
+    }
 }
 
 pub(super) struct World<'a> {
@@ -263,7 +271,7 @@ impl<'a> World<'a> {
 
     /// Starts the next cluster, with the old certificates or new ones.
     async fn replace(&mut self, ground: &mut Ground, number: u64) -> Result<Lost> {
-        let mut store = self.site.store.clone();
+        let (mut store, at) = (self.site.store.clone(), Instant::now());
         if self.rng.bool() {
             self.history.note("keep the certificates");
             self.history.count("new clusters with the old certificates");
@@ -277,7 +285,7 @@ impl<'a> World<'a> {
         let site = ground.start(number, store, &mut self.rng, self.history).await?;
         let Site { store, name, .. } = std::mem::replace(&mut self.site, site);
         self.enable_keys().await?;
-        Ok(Lost { model: std::mem::replace(&mut self.model, Model::new()), store, name })
+        Ok(Lost { model: std::mem::replace(&mut self.model, Model::new()), store, name, at })
     }
 
     /// A number that this seed has not used yet.

@@ -83,6 +83,14 @@ impl LocalSettings for Configuration {
         Box::pin(ready(Ok(())))
     }
 
+    fn check_secret<'a>(
+        &'a self,
+        _: Section,
+        _: &'a Values,
+    ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>> {
+        Box::pin(ready(Ok(())))
+    }
+
     fn open_store(&self, over: &Values) -> Result<Option<Arc<dyn Objects>>, String> {
         Ok(Some(match self.used(URL, over).value.as_str() {
             "" => return Ok(None),

@@ -7,6 +7,10 @@
 //!
 //! Not here: the trouble itself (`crate::faults`).
 
+use std::time::Duration;
+
+use tidelog_node::runtime::BackupSchedule;
+
 use super::{BackupSettings, FaultKind, OperatorKind, Settings, TransactionSettings};
 use crate::chance::Chance;
 use crate::environment::processes::Slowness;
@@ -123,10 +127,21 @@ impl Settings {
     /// have an archive.
     pub(super) fn with_backups(mut self, mut chance: Chance) -> Self {
         if chance.one_in(7) && self.focus.is_none() {
-            return self.only(Focus::Backups, &mut chance);
+            return self.only(Focus::Backups, &mut chance).with_schedule(&mut chance);
         }
         if self.archived_beyond.is_some() && chance.one_in(2) {
             self.backups = BackupSettings { count: 1, pause_micros: 4_000_000, new_nodes: 1, schedule: None };
+        }
+        self
+    }
+
+    /// In half of the runs, a schedule takes the place of all but one backup of the tool.
+    fn with_schedule(mut self, chance: &mut Chance) -> Self {
+        if chance.one_in(2) {
+            let every = Duration::from_millis(chance.between(2_000, 4_000));
+            let schedule =
+                BackupSchedule { every, offset: Duration::ZERO, keep: None, reads_back: !chance.one_in(4) };
+            self.backups = BackupSettings { count: 1, schedule: Some(schedule), ..self.backups };
         }
         self
     }

@@ -128,3 +128,29 @@ fn a_node_without_the_archive_is_a_finding_until_the_upgrade_gives_it_one() {
         cluster.wait("all nodes archive", |cluster| cluster.archives_to(STORE)).await;
     });
 }
+
+/// Regression: an administrator had replaced a value from the file of a lost node. `unset` brought that value back, although
+/// no file had it any more.
+#[test]
+fn unset_brings_back_no_value_of_a_removed_node() {
+    Cluster::with_cluster_settings().play(async |cluster| {
+        (cluster.nodes[0].lacks_archive, cluster.nodes[1].lacks_archive) = (true, true);
+        let (group, _) = cluster.begin().await;
+        cluster.wait("all nodes archive", |cluster| cluster.archives_to(STORE)).await;
+        cluster.settle(group).await;
+        cluster.set_archive(SECOND).await.unwrap();
+
+        cluster.kill(2);
+        let node = &mut cluster.nodes[2];
+        (node.disk, node.start, node.lacks_archive) = (SimDisk::new(2), Start::Join, true);
+        cluster.start(2).await;
+        cluster.wait("the new node has joined", |cluster| cluster.archives_to(SECOND)).await;
+        cluster.settle(group).await;
+
+        let unset = typed::change_cluster_config(Vec::new(), vec![URL.to_owned()]);
+        let refusal = cluster.broker(0).ask(unset).await.unwrap_err().message;
+        assert!(refusal.starts_with("E2806") && refusal.contains(STORE), "{refusal}");
+        cluster.broker(0).ask(typed::revert_cluster_config()).await.unwrap();
+        cluster.wait("a revert still undoes the change", |cluster| cluster.archives_to(STORE)).await;
+    });
+}

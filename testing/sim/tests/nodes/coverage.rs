@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use tidelog_archive::{Archive, Objects as _};
+use tidelog_archive::{Archive, Objects};
 use tidelog_operations::restore::{self, Options, Restored, Scratch, Until, Wanted};
 
 use super::*;
@@ -19,10 +19,14 @@ impl Cluster {
 
     /// Restores the newest state of `orders` under another name.
     async fn restore_as(&self, name: &str, until: Option<Until>) -> Restored {
-        let archive = Archive::new(self.store.clone().unwrap(), self.node(0).archive_id().unwrap());
+        self.restore_from(self.store.clone().unwrap(), name, Options { until, ..Options::default() }).await
+    }
+
+    async fn restore_from(&self, store: Arc<dyn Objects>, name: &str, options: Options) -> Restored {
+        let archive = Archive::new(store, self.node(0).archive_id().unwrap());
         let wanted =
             Wanted { channels: vec!["orders".to_owned()], generation: None, new_name: Some(name.to_owned()) };
-        let options = Options { wanted, until, ..Options::default() };
+        let options = Options { wanted, ..options };
         let scratch =
             Scratch { storage: SimDisk::new(0).storage(), dir: PathBuf::from("/"), next_number: 0.into() };
         let client = self.admin();
@@ -117,5 +121,40 @@ fn a_report_proves_that_a_lost_checkpoint_has_existed() {
         }
         let restored = cluster.restore_as("copy", None).await;
         assert!(restored.missing[0].contains("has lost the newest checkpoint"), "{restored:?}");
+    });
+}
+
+/// Regression: all nodes lost the store together, so none of them could report that. A restore lacked all later records,
+/// and was "verified".
+#[test]
+fn an_archive_that_ends_long_before_the_loss_of_its_cluster_is_not_verified() {
+    Cluster::with_idle_archive().play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        cluster.pause(LONG).await;
+        let store = cluster.store.clone().unwrap();
+        for name in store.names() {
+            store.second.put(&name, store.get(&name, u64::MAX).await.unwrap()).await.unwrap();
+        }
+        store.fall_silent();
+        let outage = cluster.node(0).cluster_time();
+        cluster.append(group, log, 3).await;
+        cluster.pause(2 * LONG).await;
+        let restore = |name, options| cluster.restore_from(Arc::clone(&store.second), name, options);
+
+        let restored = restore("copy", Options::default()).await;
+        assert_eq!(restored.partitions[0].offsets[1], Offset(3));
+        assert!(restored.check().is_err(), "{restored:?}");
+        assert!(restored.missing[0].contains("the archive ends 3 min before now"), "{restored:?}");
+        let until = Some(Until::Offset(Offset(3)));
+        let older = restore("older", Options { until, ..Options::default() }).await;
+        assert!(older.complete, "it wants no later record: {older:?}");
+
+        // The same objects remain of a cluster that was lost at the time of the outage.
+        for (name, lost_at, is_complete) in
+            [("a", outage, true), ("b", cluster.node(0).cluster_time(), false)]
+        {
+            let restored = restore(name, Options { lost_at, ..Options::default() }).await;
+            assert_eq!(restored.complete, is_complete, "{restored:?}");
+        }
     });
 }

@@ -12,6 +12,7 @@ use tidelog_node::runtime::BackupSchedule;
 use tidelog_operations::AdminClient;
 use tidelog_operations::backup::{self, Options, schedule};
 use tidelog_sim::backups::restore;
+use tidelog_sim::node::Running;
 
 use super::*;
 
@@ -36,20 +37,23 @@ impl Cluster {
 
     /// Starts the task of the schedule on each node, as the server does.
     fn follow_schedule(&self) {
+        self.follow_slow_schedule(Duration::ZERO);
+    }
+
+    /// The first backup of each node takes so much longer.
+    fn follow_slow_schedule(&self, delay: Duration) {
         for (number, node) in (0..).zip(&self.nodes) {
-            let running = node.running.as_ref().unwrap();
-            let process = Arc::new(running.process.clone());
-            let client = AdminClient::new(
-                Arc::<Broker>::clone(&running.broker),
-                Arc::<Process<Report>>::clone(&process),
-                process,
-            );
-            running.process.spawn(Box::pin(schedule::run(
-                client,
-                self.node(number),
-                |time| format!("{:015}", time.get()),
-                number,
-            )));
+            let Running { process, broker, .. } = node.running.as_ref().unwrap();
+            let link = Link {
+                broker: Arc::clone(broker),
+                node: self.node(number),
+                process: process.clone(),
+                trouble: Trouble::SlowAnswer(Mutex::new(delay)),
+            };
+            let client =
+                AdminClient::new(Arc::new(link), Arc::new(process.clone()), Arc::new(process.clone()));
+            let date = |time: TimestampMs| format!("{:015}", time.get());
+            process.spawn(Box::pin(schedule::run(client, self.node(number), date, number)));
         }
     }
 
@@ -119,6 +123,55 @@ fn a_missed_backup_is_a_finding_until_the_cluster_has_caught_up() {
     });
 }
 
+/// Regression: only the memory of the leader had the missed backup. Its successor could not list the store, and so
+/// reported nothing.
+#[test]
+fn a_missed_backup_stays_a_finding_after_a_failover() {
+    Cluster::with_schedule().play(async |cluster| {
+        let (group, _) = cluster.begin().await;
+        cluster.settle(group).await;
+        cluster.follow_schedule();
+        cluster.wait("the first backup is there", |cluster| !cluster.complete_backups().is_empty()).await;
+        cluster.pause(Duration::from_secs(1)).await;
+        cluster.store.as_ref().unwrap().fall_silent();
+        cluster.pause(2 * EVERY + Duration::from_secs(20)).await;
+        let due = cluster.missed_backup().await.unwrap().since;
+
+        cluster.kill(0);
+        for second in 0..70 {
+            cluster.pause(Duration::from_secs(1)).await;
+            assert_eq!(cluster.missed_backup().await.map(|found| found.since), Some(due), "after {second} s");
+        }
+    });
+}
+
+/// Regression: the leader missed a backup that only the new schedule would have had in the past. So the first backup after
+/// the change was a finding if it took over a minute.
+#[test]
+fn a_shorter_interval_makes_no_backup_of_the_past_missing() {
+    let daily = BackupSchedule { every: 720 * EVERY, offset: Duration::ZERO, keep: None, reads_back: true };
+    Cluster::with_backups(Some(daily)).play(async |cluster| {
+        let (group, _) = cluster.begin().await;
+        cluster.settle(group).await;
+        cluster.follow_schedule();
+        cluster.wait("the daily backup is there", |cluster| !cluster.complete_backups().is_empty()).await;
+        cluster.pause(2 * EVERY).await;
+
+        cluster.settings.backups.schedule = Some(BackupSchedule { every: EVERY, ..daily });
+        for number in 0..NODES {
+            cluster.kill(number);
+            cluster.start(number).await;
+            cluster.settle(group).await;
+        }
+        cluster.follow_slow_schedule(Duration::from_secs(80));
+        for _ in 0..20 {
+            cluster.pause(Duration::from_secs(5)).await;
+            assert_eq!(cluster.missed_backup().await, None);
+        }
+        assert!(cluster.complete_backups().len() > 1);
+    });
+}
+
 /// What happens to the requests of a backup.
 #[derive(Debug)]
 enum Trouble {
@@ -126,6 +179,8 @@ enum Trouble {
     LateAnswers(Mutex<BTreeSet<&'static str>>),
     /// The leader of a group moves after each of so many barriers.
     Moves(AtomicU64),
+    /// The first answer takes this time.
+    SlowAnswer(Mutex<Duration>),
 }
 
 /// The way to a node.
@@ -167,6 +222,10 @@ impl protocol::Cluster for Link {
                             reply: None,
                         });
                     }
+                }
+                Trouble::SlowAnswer(delay) => {
+                    let delay = std::mem::take(&mut *delay.lock().unwrap());
+                    self.process.sleep(delay).await;
                 }
                 Trouble::Moves(left) => {
                     if let Request::Barrier { group, step: BarrierStep::Release, .. } = request

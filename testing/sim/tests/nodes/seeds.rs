@@ -87,6 +87,9 @@ fn each_defect_that_no_search_covers_is_in_its_test() {
 
 #[test]
 fn backups_of_a_run_with_faults_can_be_restored() {
-    let last = play_until(Focus::Backups, &[Seen::BackupRestored, Seen::TransactionRestored]);
+    let last = play_until(
+        Focus::Backups,
+        &[Seen::BackupRestored, Seen::TransactionRestored, Seen::ScheduledBackupTaken],
+    );
     assert_eq!(play(last.seed, None, false).trace_hash, last.trace_hash, "seed {}", last.seed);
 }

@@ -56,6 +56,18 @@ fn a_partition_that_no_checkpoint_has_is_not_verified() {
 }
 
 #[test]
+fn a_restore_compares_the_end_of_the_archive_with_the_time_of_the_loss() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    cluster.json(&["backup"]);
+    let restore = |lost_at| ["restore", "--channel", "orders", "--as", "copy", "--lost-at", lost_at];
+    cluster.wait_for(&restore("2999-01-01"), "the first report", |restored| {
+        restored.to_string().contains("min before --lost-at")
+    });
+    assert_eq!(cluster.json(&restore("1m"))["complete"], true);
+}
+
+#[test]
 fn a_cluster_with_a_schedule_takes_the_backup_that_is_due() {
     let (cluster, _store, _) = archived_cluster();
     cluster.create("orders", &[]);

@@ -456,7 +456,8 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
         assert_eq!(world.found(), [], "{kind:?}");
         change(world.node(1), true);
         assert_eq!(world.found(), [(kind, Level::Degraded)]);
-        assert_eq!(world.judge().0.findings[0].nodes, [NodeId(1)]);
+        let is_of_node = kind != FindingKind::BackupMissed;
+        assert_eq!(world.judge().0.findings[0].nodes, Vec::from_iter(is_of_node.then_some(NodeId(1))));
     }
 }
 

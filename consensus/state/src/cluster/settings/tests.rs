@@ -80,6 +80,31 @@ fn a_shared_section_outlasts_the_nodes_that_gave_it() {
     assert_eq!(inherited(&catalogue), url);
 }
 
+/// Regression: the section of a removed node stayed behind the files of all others. When these dropped theirs, the old one
+/// took effect again.
+#[test]
+fn the_section_of_a_removed_node_ends_when_no_member_uses_it() {
+    for is_removed_first in [false, true] {
+        let (mut catalogue, old, new) = (three_nodes(), archive("s3://old"), archive("s3://new"));
+        let remove = |catalogue: &mut Catalogue| {
+            catalogue.nodes.get_mut(&NodeId(0)).unwrap().state = NodeState::Removed;
+        };
+        share(&mut catalogue, 1, &old);
+        if is_removed_first {
+            remove(&mut catalogue);
+        }
+        share(&mut catalogue, 2, &new);
+        assert_eq!(inherited(&catalogue), old, "the third node uses it");
+        share(&mut catalogue, 3, &new);
+        remove(&mut catalogue);
+
+        share(&mut catalogue, 2, &Values::new());
+        assert_ne!(inherited(&catalogue), old);
+        share(&mut catalogue, 3, &Values::new());
+        assert_eq!(inherited(&catalogue), Values::new());
+    }
+}
+
 #[test]
 fn values_take_effect_only_at_the_end_of_their_own_trial() {
     let (mut catalogue, stale) = (three_nodes(), Outcome::Refused(Refusal::StaleSettings));

@@ -1,6 +1,7 @@
-//! Golden bytes of the commands for cluster settings.
+//! Golden bytes of the commands for cluster settings and scheduled backups.
 
 use super::*;
+use crate::cluster::scheduled_backups;
 use crate::cluster::settings::{SettingsChange, Values};
 
 pub(super) fn golden() -> Vec<Golden> {
@@ -12,5 +13,6 @@ pub(super) fn golden() -> Vec<Golden> {
         case!("format-3", "cancel-trial", meta(SettingsChange::CancelTrial { token: 7 })),
         case!("format-3", "set-cluster-settings", meta(SettingsChange::Set { token: 7, values: values() })),
         case!("format-3", "share-file", meta(file)),
+        case!("format-3", "report-backups", Command::Meta(scheduled_backups::tests::sample())),
     ]
 }

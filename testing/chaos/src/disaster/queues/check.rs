@@ -77,7 +77,8 @@ impl World<'_> {
     /// Restores one channel under a new name, which it returns. Sometimes a first attempt is interrupted.
     async fn restore_copy(&mut self, lost: &Lost, channel: &str, backup: Option<&str>) -> Result<String> {
         let (url, copy) = (lost.store.url(), format!("copy-{}", self.unique()));
-        let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name];
+        let lost_at = lost.time_flag();
+        let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name, &lost_at];
         arguments.extend(["--channel", channel, "--as", &copy]);
         arguments.extend(backup.iter().flat_map(|name| ["--backup", name]));
         if channel == CHANNEL && self.rng.bool() {

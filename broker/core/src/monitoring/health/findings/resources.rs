@@ -31,15 +31,9 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut limits: BTreeMap<&str, (NodeId, &LimitUse)> = BTreeMap::new();
     for report in survey.reports.values() {
         let certificates = report.certificates.iter().filter_map(|one| certificate(report, *one));
-        let own = [
-            disk(survey, report),
-            failing_disk(report),
-            archive(report),
-            drill(survey, report),
-            missed_backup(report),
-        ]
-        .into_iter()
-        .flatten();
+        let own = [disk(survey, report), failing_disk(report), archive(report), drill(survey, report)]
+            .into_iter()
+            .flatten();
         found.extend(own.chain(certificates).map(|one| Finding { nodes: vec![report.node], ..one }));
         for limit in
             report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.used > 0)
@@ -50,6 +44,8 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             }
         }
     }
+    // All nodes report it.
+    found.extend(survey.reports.values().find_map(missed_backup));
     found.extend(limits.into_values().map(|(node, limit)| near(node, limit)));
     found
 }

@@ -89,12 +89,14 @@ fn unusable(section: Section, all: &[(NodeId, NodeSettings)]) -> Option<Finding>
         format!("{} cannot use the cluster settings for `{}`", named("node", &nodes), section.name());
     let risk = match section {
         Section::Archive => "Such a node archives nothing, so a restore lacks the records of its partitions.",
-        Section::Oidc => "This loses no record. Such a node accepts no token.",
+        Section::Oidc => {
+            "This loses no record. Such a node accepts no token, or at least no login at the console."
+        }
         Section::Schemas => "This loses no record. Such a node shows and searches no record by its schema.",
     };
     let next = person(
-        "Give the node the secret or the key that the evidence names, and restart it. Or undo the change with `tidelog \
-         cluster config revert`.",
+        "Give the node the secret or the key that the evidence names, and restart it if that changes its configuration. Or undo \
+         the change with `tidelog cluster config revert`.",
     );
     Some(Finding {
         nodes,
