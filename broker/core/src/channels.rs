@@ -314,7 +314,7 @@ impl Channels<'_> {
         if let Err(mirrored) = crate::place::check_not_mirrored(&handle.catalogue(), log.generation) {
             return handle.log_start(log).filter(|start| to <= *start).ok_or(mirrored);
         }
-        if handle.log_start(log).is_none_or(|start| to > start) || !self.context.has_recorded_trim(log, to) {
+        if handle.log_start(log).is_none_or(|start| to > start) {
             self.context.admit_changes(1).await?;
         }
         handle.wait_for_trim(log, to).await;

@@ -40,7 +40,10 @@ pub(super) const fn of_coordinator(error: &BrokerError, knows: Knows) -> ErrorCo
         ) => ErrorCode::NOT_COORDINATOR,
         BrokerError::Propose(P::MayHaveCommitted { .. }) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         // Clients keep their connection, and so the transaction that it has seen.
-        BrokerError::Propose(_) | BrokerError::NotReady { .. } => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+        BrokerError::Propose(_)
+        | BrokerError::NotReady { .. }
+        | BrokerError::TooManyChanges { .. }
+        | BrokerError::AuditLogBehind { .. } => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
         error => of_any(error),
     }
 }

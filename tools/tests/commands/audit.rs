@@ -160,3 +160,23 @@ fn a_lost_audit_log_blocks_no_backup_and_is_replaced() {
     let records = recorded(&cluster, is_of_backup);
     assert_eq!(records.iter().find(|record| is_of_backup(record)).unwrap()["address"], "127.0.0.1");
 }
+
+#[test]
+fn a_backup_has_the_audit_log_and_restores_it_under_another_name() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.path().display());
+    let cluster = Cluster::with(1, &["--archive", &url]);
+    cluster.down();
+    cluster.configure("audit.create = true");
+    cluster.up();
+    cluster
+        .wait_for(&["channel", "describe", AUDIT_LOG], "the audit log", |found| found["name"] == AUDIT_LOG);
+    cluster.create("payroll", &[]);
+    recorded(&cluster, |record| record["text"].to_string().contains("`payroll`"));
+    cluster.json(&["backup", "--name", "all"]);
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--backup", "all", "--channel", AUDIT_LOG, "--as", "old-audit"]);
+    let (restored, _) = new.printed(&["consume", "old-audit"]);
+    assert!(restored.contains("created channel `payroll`"), "{restored}");
+}

@@ -37,8 +37,8 @@ use crate::mutex::Mutex;
 pub(crate) const WAITING_FOR_TENANTS_MAX: usize = WAITING_CHANGES_MAX / 2;
 /// The same for the changes of one tenant.
 const WAITING_OF_ONE_MAX: usize = WAITING_FOR_TENANTS_MAX / 4;
-/// Longest wait of a move of leaders or votes for its record.
-const MOVE_RECORDING_MAX: Duration = Duration::from_secs(2);
+/// Longest wait for the record of a change that goes on without it.
+const BRIEF_RECORDING_MAX: Duration = Duration::from_secs(2);
 /// A node remembers the recorded trims of so many logs. It then forgets them, which costs one more record for each.
 const TRIMS_MAX: usize = 1 << 16;
 /// Longest text of a login or a refusal.
@@ -221,19 +221,28 @@ impl Context {
     /// As [`Context::record_event`], for a request that found its change made. An earlier attempt may have ended before its
     /// record, so the confirmation needs one. Without an audit log, it is no event.
     pub(crate) async fn record_repetition(&self, kind: EventKind, text: String) -> Result<(), BrokerError> {
-        match self.audits() {
-            false => Ok(()),
-            // A client repeats its request many times meanwhile.
-            true if self.is_cut_off() => Err(unrecorded()),
-            true => self.record_event(kind, text).await,
+        if !self.audits() {
+            return Ok(());
         }
+        // A client repeats its request many times meanwhile.
+        if self.is_cut_off() {
+            return Err(unrecorded());
+        }
+        self.admit_changes(1).await?;
+        self.record_event(kind, text).await
+    }
+
+    /// Notes the event of a change that a client needs before it can read. A tenant waits for its turn, but never fails.
+    pub(crate) async fn record_for_reading(&self, kind: EventKind, text: String) {
+        self.pace_changes(1).await;
+        drop(self.record_within(BRIEF_RECORDING_MAX, kind, &text).await);
     }
 
     /// Records a move of leaders or votes. It destroys nothing and may be a step of a repair, so it goes on without its record.
     /// Without an audit log, only its effects are events.
     pub(crate) async fn record_move(&self, kind: EventKind, text: String) {
         if self.audits() {
-            drop(self.record_within(MOVE_RECORDING_MAX, kind, &text).await);
+            drop(self.record_within(BRIEF_RECORDING_MAX, kind, &text).await);
         }
     }
 

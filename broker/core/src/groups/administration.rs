@@ -70,7 +70,10 @@ impl ConsumerGroups<'_> {
 
     /// Deletes a group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
-        self.admit_change().await?;
+        let located = self.locate(Operation::Delete, name, Missing::Leave).await?;
+        if located.read(|stored| stored.is_some()).await? {
+            self.admit_change().await?;
+        }
         self.delete_without_event(name).await?;
         self.record_event(format!("deleted consumer group {}", quoted(name))).await
     }
@@ -110,8 +113,8 @@ impl ConsumerGroups<'_> {
         self,
         request: OffsetDeleteRequest,
     ) -> Result<OffsetDeleteResponse, ErrorCode> {
-        self.admit_change().await?;
         let located = self.locate(Operation::Delete, &request.group_id, Missing::Leave).await?;
+        self.admit_change().await?;
         let located = located.with_current_topics().await?;
         let (is_stored, catalogue) = (located.read(|stored| stored.is_some()).await?, located.catalogue());
         let read = located.check(|group, _| match group.members() {

@@ -11,7 +11,8 @@ use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
 use tidelog_messages::protocol::{
     Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
-    ConsumerRequest, DELETIONS_PER_REQUEST_MAX, EventKind, MirrorAnswer, OFFSETS_PER_REQUEST_MAX,
+    ConsumerRequest, DELETIONS_PER_REQUEST_MAX, EVENT_TEXT_BYTES_MAX, EventKind, MirrorAnswer,
+    OFFSETS_PER_REQUEST_MAX,
 };
 use tidelog_state::cluster::events::{listed, quoted};
 use tidelog_state::groups::{CommittedOffset, ConsumerGroup, ConsumerOffset, METADATA_BYTES_MAX};
@@ -100,22 +101,29 @@ impl ConsumerGroups<'_> {
                 Err(_) => is_complete = false,
             }
         }
-        if !deleted.is_empty() {
-            let names = listed(deleted.iter().map(|name| quoted(name)));
-            self.context
-                .record_event(EventKind::Group, format!("deleted consumer groups without members: {names}"))
-                .await?;
-        } else if !gone.is_empty() {
-            let names = listed(gone.iter().map(|name| quoted(name)));
-            let text = format!("asked to delete consumer groups that were gone: {names}");
-            self.context.record_repetition(EventKind::Group, text).await?;
-        }
-        if !is_complete {
+        let missing = gone.iter().map(|name| name.as_str()).filter(|name| !deleted.contains(name));
+        let is_recorded = self.record_deletions(&deleted, &Vec::from_iter(missing)).await;
+        if !is_complete || !is_recorded {
             return Err(ProposeError::MayHaveCommitted { group: stored_by }.into());
         }
         let dead =
             |name: &String| ConsumerGroupSummary { name: name.clone(), state: "Dead".to_owned(), members: 0 };
         Ok(Answer::ConsumerGroups(gone.into_iter().map(dead).collect()))
+    }
+
+    /// Records each of the `deleted` groups, and those that were `missing` before. Returns whether that has succeeded.
+    async fn record_deletions(self, deleted: &[&str], missing: &[&str]) -> bool {
+        let deletions = lists_of_all(deleted).into_iter().map(|names| {
+            self.context
+                .record_event(EventKind::Group, format!("deleted consumer groups without members: {names}"))
+        });
+        let repetitions = lists_of_all(missing).into_iter().map(|names| {
+            let text = format!("asked to delete consumer groups that were gone: {names}");
+            self.context.record_repetition(EventKind::Group, text)
+        });
+        let deletions = join_all(deletions).await;
+        let repetitions = join_all(repetitions).await;
+        deletions.iter().chain(&repetitions).all(Result::is_ok)
     }
 
     fn check_deletions(self, names: &[String]) -> Result<(), BrokerError> {
@@ -309,6 +317,18 @@ fn info(member: DescribedGroupMember) -> ConsumerMemberInfo {
         client: member.client_id,
         host: member.client_host.trim_start_matches('/').to_owned(),
     }
+}
+
+/// As many lists as it takes to have all `names`, each for the text of one event.
+fn lists_of_all(names: &[&str]) -> Vec<String> {
+    let mut lists: Vec<String> = Vec::new();
+    for name in names.iter().map(|name| quoted(name)) {
+        match lists.last_mut().filter(|last| last.len() + name.len() <= EVENT_TEXT_BYTES_MAX / 2) {
+            Some(last) => last.extend([", ", &name]),
+            None => lists.push(name),
+        }
+    }
+    lists
 }
 
 fn of_group(error: ErrorCode, group: GroupId, name: String) -> BrokerError {

@@ -35,6 +35,7 @@ use crate::records::channel_appends::{ChannelAppend, NewRecord};
 
 /// The task that creates the channel, as the verdict names it.
 pub(super) const CREATION: &str = "creation of the audit log";
+const NOT_CREATED: &str = "E2873 the cluster cannot create its audit log yet";
 
 /// The time between two appends of activity, and between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -123,14 +124,12 @@ impl Writer {
         while self.leads(handle) && handle.catalogue().audit_log().is_none() {
             let failure = self.create().await.err();
             let is_upgraded = handle.catalogue().version_known() >= AUDIT_VERSION;
-            let subject = format!("E2873 the cluster cannot create `{AUDIT_CHANNEL}`");
-            note_attempt(CREATION, subject, failure.as_ref().filter(|_| is_upgraded));
+            note_attempt(CREATION, NOT_CREATED, failure.as_ref().filter(|_| is_upgraded));
             let Some(error) = failure else { return };
             if pause < CREATION_PAUSE_MAX && pause * 2 >= CREATION_PAUSE_MAX {
                 tracing::warn!(
                     %error,
-                    "E2873 the cluster cannot create its audit log `{AUDIT_CHANNEL}` yet, and keeps trying: finish the \
-                     upgrade, or make space for a channel with this name"
+                    "{NOT_CREATED}, and keeps trying: finish the upgrade, or make space for the channel `{AUDIT_CHANNEL}`"
                 );
             }
             self.own.effects().sleep(pause).await;

@@ -234,7 +234,9 @@ impl<'a> WorkQueues<'a> {
         mut changes: BTreeMap<String, Option<String>>,
         only_new: bool,
     ) -> Result<(), BrokerError> {
-        self.context.admit_changes(1).await?;
+        if !only_new {
+            self.context.admit_changes(1).await?;
+        }
         let before = self.context.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
         if moves_letters(&changes) {
@@ -252,7 +254,10 @@ impl<'a> WorkQueues<'a> {
         let after = self.change(group, ShareChange::Configure { changes, only_new }).await?;
         if stored_settings(&before, group) != stored_settings(&after, group) {
             let text = format!("configured share group {}: {text}", quoted(group));
-            self.context.record_event(EventKind::Group, text).await?;
+            match only_new {
+                true => self.context.record_for_reading(EventKind::Group, text).await,
+                false => self.context.record_event(EventKind::Group, text).await?,
+            }
         } else if !only_new {
             let text = format!("asked for settings that share group {} had: {text}", quoted(group));
             self.context.record_repetition(EventKind::Group, text).await?;
@@ -483,18 +488,24 @@ impl<'a> WorkQueues<'a> {
         self.coordinate(Operation::Delete, group)?;
         channel.into_iter().try_for_each(|name| self.context.check_channel(Operation::Read, name))?;
         let catalogue = self.current_catalogue().await?;
-        let Some(found) = catalogue.share_groups().get(group) else { return Ok(false) };
+        let part =
+            channel.map(|name| format!("the queues for channel {} of ", quoted(name))).unwrap_or_default();
+        let nothing_left = || {
+            let text = format!("asked to delete {part}share group {}, but found nothing", quoted(group));
+            self.context.record_repetition(EventKind::Group, text)
+        };
+        let Some(found) = catalogue.share_groups().get(group) else {
+            return nothing_left().await.map(|()| false);
+        };
         let chosen = found.channels.iter().filter(|(name, _)| channel.is_none_or(|channel| channel == *name));
         let (names, queues): (Vec<_>, Vec<_>) =
             chosen.map(|(name, subscription)| (name.clone(), subscription.queue)).unzip();
         if channel.is_some() && queues.is_empty() {
-            return Ok(false);
+            return nothing_left().await.map(|()| false);
         }
         self.check_unused(&catalogue, group, logs_of(&catalogue, &names)).await?;
         self.context.admit_changes(1).await?;
         self.change(group, ShareChange::Delete { queues, with_group: channel.is_none() }).await?;
-        let part =
-            channel.map(|name| format!("the queues for channel {} of ", quoted(name))).unwrap_or_default();
         self.context
             .record_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)))
             .await?;

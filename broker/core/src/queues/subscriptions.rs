@@ -71,7 +71,6 @@ impl WorkQueues<'_> {
         if !before.share_groups().has_subscribed(group) {
             self.check_no_consumers(group).await?;
         }
-        self.context.admit_changes(1).await?;
         let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
         let own = self.context.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
         let tenant = restored.unwrap_or(own);
@@ -109,7 +108,8 @@ impl WorkQueues<'_> {
             .collect::<Result<(), _>>()?;
         self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
         let text = format!("subscribed share group {} to channel {}", quoted(group), quoted(channel));
-        self.context.record_event(EventKind::Group, text).await
+        self.context.record_for_reading(EventKind::Group, text).await;
+        Ok(())
     }
 
     async fn check_no_consumers(self, group: &str) -> Result<(), BrokerError> {

@@ -179,8 +179,8 @@ async fn a_flood_of_changes_of_groups_is_refused_too() {
 
     let refused = shop.queues().configure("jobs", reset_to_default(), false).await;
     assert!(matches!(refused, Err(BrokerError::TooManyChanges { .. })), "{refused:?}");
-    let refused = shop.consumer_groups().delete("billing").await;
-    assert_eq!(refused, Err(tidelog_messages::kafka::ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+    let refused = shop.queues().delete("jobs", None).await;
+    assert!(matches!(refused, Err(BrokerError::TooManyChanges { .. })), "also for a repetition: {refused:?}");
     ann.queues().configure("jobs", reset_to_default(), false).await.unwrap();
 }
 
@@ -200,6 +200,8 @@ async fn while_the_audit_log_takes_nothing_only_the_tenant_with_many_waiting_cha
     let refused = shop.channels().delete_channel("orders", None).await;
     assert!(matches!(refused, Err(BrokerError::AuditLogBehind { .. })), "{refused:?}");
     shop.records().produce(log, batch_of(&["a"])).await.unwrap();
+    change_access(&own, AccessRequest::Allow(acl("user:shop", "read", "group:jobs"))).await;
+    shop.queues().subscribe("jobs", "orders", Vec::new()).await.unwrap();
     channel(&ann, "payroll").await;
     change_access(&admin, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
     assert!(node.handle().catalogue().waiting_changes().any(|change| change.event.text.contains("payroll")));

@@ -101,7 +101,6 @@ impl<'a> Transactions<'a> {
     pub async fn abort(self, id: &str, number: u64) -> Result<(), BrokerError> {
         let deadline = self.context.deadline();
         let not_aborted = || BrokerError::NotAborted { id: quoted(id), number };
-        self.context.admit_changes(1).await?;
         let (coordinator, group, known) =
             self.current(Operation::Write, id).await?.ok_or_else(not_aborted)?;
         if known.phase.open() != Some(number) {
@@ -117,6 +116,8 @@ impl<'a> Transactions<'a> {
                 _ => Err(not_aborted()),
             };
         }
+        // An open transaction blocks readers, so its abort is a repair: it is slowed down, but never refused.
+        self.context.pace_changes(1).await;
         let time = coordinator.node.stamp(group)?;
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare: None, time };
         let (run, open) = coordinator.decide(group, id, abort, Cause::Operator, deadline).await?;

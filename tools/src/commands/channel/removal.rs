@@ -126,15 +126,14 @@ pub(super) async fn trim(
 
 /// Returns the offsets of a log after every earlier request has taken effect or failed.
 ///
-/// A trim to the current log start changes nothing, but it goes through the group's raft log.
+/// A trim to offset 0 changes nothing, but it goes through the group's raft log.
 /// So when it returns, all earlier entries are applied.
 pub(crate) async fn settled_offsets(
     client: &Client,
     channel: &str,
     log: LogId,
 ) -> Result<Range<Offset>, ClientError> {
-    let start = client.offset_at(channel, log, OffsetSpec::Earliest).await?;
-    let start = client.trim(channel, log, start).await?;
+    let start = client.trim(channel, log, Offset::ZERO).await?;
     Ok(start..client.offset_at(channel, log, OffsetSpec::Latest).await?)
 }
 
@@ -215,10 +214,10 @@ async fn purge_log(
     client: &Client,
     channel: &str,
     log: LogId,
-    Range { start, end }: Range<Offset>,
+    Range { end, .. }: Range<Offset>,
 ) -> Result<PurgedPartition, ClientError> {
     let to = client.offset_at(channel, log, OffsetSpec::Stable).await?.min(end);
-    let log_start = if to > start { client.trim(channel, log, to).await? } else { start };
+    let log_start = client.trim(channel, log, to).await?;
     Ok(PurgedPartition { partition: log.partition, log_start, kept: between(log_start, end) })
 }
 

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
     DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, Isolation, OffsetSpec,
@@ -123,18 +124,37 @@ impl WorkQueues<'_> {
         }
         self.context.admit_changes(1).await?;
         let settled =
-            self.ask(place, |to| Job::Settle(Settling { offsets, action, starts, compacted }, to)).await?;
-        if let count @ 1.. = settled.done.len() {
-            let verb = if action == DeadLetterAction::Retry { "retried" } else { "discarded" };
-            let (group, log) = (quoted(group), handle.describe_log(log));
-            self.context
-                .record_event(
-                    EventKind::Group,
-                    format!("{verb} {count} dead letters of share group {group} in {log}"),
-                )
-                .await?;
+            self.ask(place, |to| Job::Settle(Settling { offsets, action, starts, compacted }, to)).await;
+        let of = format!("share group {} in {}", quoted(group), handle.describe_log(log));
+        self.record_settling(action, &of, settled.as_ref()).await?;
+        settled
+    }
+
+    async fn record_settling(
+        self,
+        action: DeadLetterAction,
+        of: &str,
+        settled: Result<&Settled, &BrokerError>,
+    ) -> Result<(), BrokerError> {
+        let (verb, past) =
+            if action == DeadLetterAction::Retry { ("retry", "retried") } else { ("discard", "discarded") };
+        match settled.map(|settled| settled.done.len()) {
+            Ok(0) => {
+                let text = format!("asked to {verb} dead letters of {of}, which changed nothing");
+                self.context.record_repetition(EventKind::Group, text).await
+            }
+            Ok(count) => {
+                self.context
+                    .record_event(EventKind::Group, format!("{past} {count} dead letters of {of}"))
+                    .await
+            }
+            Err(BrokerError::Propose(ProposeError::MayHaveCommitted { .. })) => {
+                self.context
+                    .record_event(EventKind::Group, format!("may have {past} dead letters of {of}"))
+                    .await
+            }
+            Err(_) => Ok(()),
         }
-        Ok(settled)
     }
 
     /// Answers [`QueueRequest::Relink`]. The client vouches that the `copies` are true, so it must be an administrator.

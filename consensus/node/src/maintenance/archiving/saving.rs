@@ -158,9 +158,13 @@ impl Saving {
             Err(error) => Some(format!("failed: {error}")),
         };
         if let Some(result) = result {
-            let recorded = node.record_change(EventKind::Backup, cause, &format!("backup {name} {result}"));
+            let text = format!("backup {name} {result}");
             if ended.is_ok() && node.catalogue().audits() {
-                recorded.await;
+                while !node.record_change(EventKind::Backup, cause.clone(), &text).await {
+                    node.executor().sleep(PAUSE_MAX).await;
+                }
+            } else {
+                node.note_request(EventKind::Backup, cause, &text);
             }
         }
         shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed {
