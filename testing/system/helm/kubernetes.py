@@ -7,7 +7,6 @@ plugin for the network ignores a NetworkPolicy.
 import json
 import runpy
 import secrets
-from pathlib import Path
 
 from system.harness.image import build_image
 from system.harness.lab import NAME_SERVER, address
@@ -89,9 +88,7 @@ class Kubernetes:
     """`control` has `kubectl`, `helm` and `tidelog`. Each machine has the `images`, all with the lab's programs."""
 
     def __init__(self, lab, images):
-        assert not Path("/sys/fs/cgroup/cgroup.controllers").exists(), (
-            "a kubelet in a lab needs cgroup v1 or the hybrid"
-        )
+        lab.add_controllers()
         self.lab, self.control, self.machines = lab, lab.machine(NAME_SERVER, "control"), {}
         self.control.install()
         self.write_credentials()
@@ -162,6 +159,10 @@ class Kubernetes:
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
         }
         self.create("PersistentVolume", {"name": name}, spec=spec)
+
+    def lose_volume(self, machine, name):
+        """No new pod can mount it."""
+        self.machines[machine].run("mv", f"/volumes/{name}", f"/volumes/{name}.lost")
 
     def add_load_balancer(self, namespace, service, outside, machine):
         """Sends the test's packets for the address `outside` to `machine`. There, kube-proxy does the rest."""
