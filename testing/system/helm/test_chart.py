@@ -27,6 +27,8 @@ DOMAIN = f"{RELEASE}.{NAMESPACE}.svc"
 # Each has one machine, of the same name.
 ZONES = ["east", "west", "north"]
 NODES_MAX = 5
+# A volume is not used again after the deletion of its claim.
+VOLUMES_PER_MACHINE = 8
 PASSWORD = "correct horse"
 # Longest wait for Kubernetes. A rolling update takes a minute for each pod.
 STEP_SECONDS = 400
@@ -79,6 +81,7 @@ class Pod:
         self.machine, self.address = found["spec"].get("nodeName"), found["status"].get("podIP")
         conditions = {one["type"]: one["status"] for one in found["status"].get("conditions", [])}
         self.is_ready = conditions.get("Ready") == "True" and "deletionTimestamp" not in found["metadata"]
+        self.conditions = " ".join(one.get("message", "") for one in found["status"].get("conditions", []))
         [status] = found["status"].get("containerStatuses", [{}])
         self.restarts = status.get("restartCount", 0)
         self.waits_for = status.get("state", {}).get("waiting", {}).get("reason")
@@ -117,7 +120,7 @@ class Site:
         self.kubernetes.create("StorageClass", {"name": "local"}, "storage.k8s.io/v1", **local)
         for number, zone in enumerate(ZONES, 1):
             self.kubernetes.add_machine(number, zone, zone)
-            for volume in range(NODES_MAX):
+            for volume in range(VOLUMES_PER_MACHINE):
                 self.kubernetes.add_volume(zone, f"{zone}-{volume}", "local")
         for condition in "create", "condition=Ready":
             self.kubectl("wait", f"--for={condition}", "--timeout=5m", *(f"node/{zone}" for zone in ZONES))
@@ -147,11 +150,18 @@ class Site:
         [command] = re.findall(r"kubectl .* delete pod .*", notes)
         self.run(*command.split())
 
-    def maintain(self, *nodes):
-        """Only these nodes are in maintenance afterwards."""
-        self.follow(self.upgrade(f"maintenance={list(nodes)}", flag="--set-json"))
-        for node in nodes:
-            self.until(f"node {node} in maintenance", lambda: "E2900" in self.log(node))
+    def set_maintenance(self, *nodes):
+        """Only these nodes are in maintenance from their next start on. Returns the notes."""
+        return self.upgrade(f"maintenance={list(nodes)}", flag="--set-json")
+
+    def wait_for_maintenance(self, node):
+        self.until(f"node {node} in maintenance", lambda: "E2900" in self.log(node))
+
+    def replace_volumes(self, *nodes):
+        self.kubectl("delete", *(f"{kind}{RELEASE}-{node}" for kind in ("pvc/data-", "pod/") for node in nodes))
+
+    def volume(self, node):
+        return self.read(f"pvc/data-{RELEASE}-{node}")["spec"]["volumeName"]
 
     def certificates(self, replicas, *outside, folder="ca", **options):
         self.run("packaging/helm/certificates.sh", folder, NAMESPACE, RELEASE, replicas, *outside, **options)
@@ -189,6 +199,9 @@ class Site:
 
     def report(self, *arguments):
         return json.loads(self.attempt(*self.in_pod(), "tidelog", "--json", *arguments).stdout)
+
+    def findings(self):
+        return {finding["kind"] for finding in self.report("health").get("findings", [])}
 
     def settle(self, count, without=frozenset()):
         """Waits until `count` pods are ready, none of them with a uid in `without`, and until writes go on."""
@@ -364,14 +377,15 @@ def test_the_correction_replaces_only_the_stuck_pod(site):
 
 def test_while_one_pod_is_in_maintenance_no_eviction_and_no_upgrade_stops_another(site):
     before = site.pods()
-    site.maintain(1)
+    site.follow(site.set_maintenance(1))
+    site.wait_for_maintenance(1)
     site.run(*site.in_pod(1), "tidelog", "segment", "verify", "/var/lib/tidelog/data")
     site.wait_for_writes()
     eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": before[2].name}})
     path = f"/api/v1/namespaces/{NAMESPACE}/pods/{before[2].name}/eviction"
     site.kubectl("create", "--raw", path, "--filename=-", given=eviction, refusal="disruption budget")
     site.upgrade("settings.stop_seconds=30", refusal="only 2 of 3 pods are ready")
-    site.maintain()
+    site.follow(site.set_maintenance())
     site.settle(3)
     assert site.uids() > {before[0].uid, before[2].uid}
 
@@ -383,12 +397,39 @@ def test_all_pods_restart_at_once_with_new_addresses(site):
     assert not {pod.address for pod in before} & {pod.address for pod in site.pods().values()}
 
 
-def test_a_pod_with_an_empty_volume_returns(site):
-    old, claim = site.pods()[0], f"pvc/data-{RELEASE}-0"
-    volume = site.read(claim)["spec"]["volumeName"]
-    site.kubectl("delete", claim, f"pod/{old.name}", "--wait=false")
+def test_a_pod_with_an_empty_volume_returns_in_its_zone(site):
+    old, volume = site.pods()[0], site.volume(0)
+    site.replace_volumes(0)
     site.settle(3, without={old.uid})
-    assert site.read(claim)["spec"]["volumeName"] != volume
+    assert site.volume(0) != volume and site.pods()[0].machine == old.machine
+
+
+def test_an_empty_pod_that_took_the_zone_of_an_absent_one_gives_it_back(site):
+    """The operator replaces a volume while another pod stops. Follows "A pod waits for its zone"."""
+    before = site.pods()
+    finalizers = ["patch", f"pod/{before[1].name}", "--type=merge", "--patch"]
+    site.kubectl(*finalizers, json.dumps({"metadata": {"finalizers": ["example.com/slow"]}}))
+    site.kubectl("delete", f"pod/{before[1].name}", "--wait=false")
+    # Otherwise the scheduler could choose either of the two free zones.
+    site.kubectl("cordon", before[0].machine)
+    site.replace_volumes(0)
+    site.until("pod 0 in the zone of pod 1", lambda: 0 in (pods := site.pods()) and pods[0].machine == pods[1].machine)
+    site.kubectl("uncordon", before[0].machine)
+    site.kubectl(*finalizers, json.dumps({"metadata": {"finalizers": None}}))
+    site.until("pod 1 waits", lambda: 1 in (pods := site.pods()) and "topology spread" in pods[1].conditions)
+
+    # Without the kind, the pod would not get the label of its zone.
+    target = {"kind": "Node", "name": before[1].machine}
+    binding = json.dumps({"metadata": {"name": before[1].name}, "target": target})
+    path = f"/api/v1/namespaces/{NAMESPACE}/pods/{before[1].name}/binding"
+    site.kubectl("create", "--raw", path, "--filename=-", given=binding)
+    site.settle(3)
+    site.until("the finding", lambda: "zone_majority" in site.findings())
+    misplaced = site.pods()[0]
+    site.replace_volumes(0)
+    site.settle(3, without={misplaced.uid})
+    assert {node: pod.machine for node, pod in site.pods().items()} == {n: pod.machine for n, pod in before.items()}
+    site.until("the end of the finding", lambda: "zone_majority" not in site.findings())
 
 
 def test_the_cluster_grows_to_five_and_renews_its_certificates_without_a_restart(site):
@@ -448,18 +489,26 @@ def test_every_acknowledged_record_is_there_and_the_cluster_is_healthy(site):
 
 
 def test_the_cluster_continues_with_one_volume_of_three(site):
-    """Follows "In Kubernetes" of docs/operations/lost-quorum.md."""
-    site.kubectl("delete", *(f"{kind}{RELEASE}-{node}" for kind in ("pvc/data-", "pod/") for node in (1, 2)))
-    site.maintain(0, 1, 2)
+    """Follows "In Kubernetes" of docs/operations/lost-quorum.md.
+
+    Regression: the page deleted the lost claims first, and then all pods. An empty pod could then take the zone of the
+    only volume with data, whose pod could not start.
+    """
+    for node in 1, 2:
+        site.kubernetes.lose_volume(site.pods()[node].machine, site.volume(node))
+    site.follow(site.set_maintenance(0, 1, 2))
+    site.wait_for_maintenance(0)
     recover = ["cluster", "recover", "--data-dir", "/var/lib/tidelog/data", "--lost-node", "1", "--lost-node", "2"]
     site.tidelog(*recover, "--accept-loss", "--yes")
-    site.maintain(1, 2)
-    site.until("node 0 leads", lambda: site.pods()[0].get("/readyz"))
-    site.maintain()
+    site.follow(site.set_maintenance(1, 2))
+    site.until("node 0 leads", lambda: 0 in (pods := site.pods()) and pods[0].get("/readyz"))
+    site.set_maintenance()
+    site.replace_volumes(1, 2)
     site.until("three ready pods", lambda: sum(pod.is_ready for pod in site.pods().values()) == 3)
+    assert sorted(pod.machine for pod in site.pods().values()) == sorted(ZONES)
 
 
 def test_it_still_has_every_record_and_the_verdict_names_the_recovery(site):
     """The producers had stopped before the loss. The cluster cannot know that."""
     verify(site)
-    assert {finding["kind"] for finding in site.report("health")["findings"]} == {"records_lost"}
+    assert site.findings() == {"records_lost"}
