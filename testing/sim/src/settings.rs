@@ -469,11 +469,9 @@ impl Settings {
             .with_audit_log(Chance::new(seed).fork(850))
     }
 
-    /// Half of the runs have an audit log. The checkers of a focus and of backups know only the channels of clients, and with little
-    /// memory an entry is smaller than a batch of the audit log.
+    /// Half of the runs have an audit log. With little memory none has, because an entry is then smaller than a record of the audit log.
     fn with_audit_log(self, mut chance: Chance) -> Self {
-        let is_possible = self.focus.is_none() && self.backups.count == 0 && !self.little_memory;
-        Self { audits: chance.one_in(2) && is_possible, ..self }
+        Self { audits: chance.one_in(2) && !self.little_memory, ..self }
     }
 
     /// In a third of the runs, a client appends with idempotency keys.
