@@ -23,6 +23,7 @@ use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{
     self, Beginning, CHANNELS_MAX, Channel, ChannelChange, ChannelState, PARTITIONS_MAX,
 };
+use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
@@ -422,12 +423,18 @@ impl Channels<'_> {
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             return Err(invalid_request!("cursor name: 1 to 255 bytes are allowed"));
         }
-        let command = match offset {
-            Some(offset) => LogCommand::SetCursor { name, offset },
-            None => LogCommand::DeleteCursor { name },
+        let command = if let Some(offset) = offset {
+            LogCommand::SetCursor { name: name.clone(), offset }
+        } else {
+            self.context.admit_changes(1).await?;
+            LogCommand::DeleteCursor { name: name.clone() }
         };
         match handle.submit(group, Command::Log { log, command }, self.context.limits().request).await? {
-            Outcome::CursorSet { .. } | Outcome::CursorDeleted => Ok(()),
+            Outcome::CursorSet { .. } => Ok(()),
+            Outcome::CursorDeleted => {
+                let text = format!("deleted cursor {} in {}", quoted(&name), handle.describe_log(log));
+                self.context.record_event(EventKind::Group, text).await
+            }
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }
     }

@@ -165,9 +165,12 @@ pub async fn run(
     });
     let proven = copy_channels(&copier, saved, &mut restored).await?;
     copier.progress.finish();
-    if wanted.is_all() && until.is_none() || restored.partitions.iter().any(|log| log.wants_newest) {
-        restored.missing.extend(source.unarchived_time(lost_at, began));
+    let newest = restored.partitions.iter().filter(|log| log.wants_newest);
+    let mut groups: BTreeSet<_> = newest.filter_map(|log| source.state.group_of(log.from)).collect();
+    if wanted.is_all() && until.is_none() {
+        groups.extend(source.all_groups());
     }
+    restored.missing.extend(source.unarchived_time(&groups, lost_at, began));
     if let Some(defaults) = defaults {
         restored.missing.extend(defaults.finish(&proven).await?);
     }

@@ -49,8 +49,8 @@ class Machines(Cluster):
         machine.write("etc/systemd/system/tidelog.service.d/stay-down.conf", STAY_DOWN)
         machine.install()
         machine.add_administrator()
-        shutil.copy(self.dir / f"bundles/{machine.name}.tar", machine.path("root/bundle.tar"))
-        machine.run("tidelog", "cluster", "install", "/root/bundle.tar")
+        shutil.copy(self.dir / f"bundles/{machine.name}.tar", machine.path("srv/bundle.tar"))
+        machine.run("tidelog", "cluster", "install", "/srv/bundle.tar")
 
     def start(self, nodes, settings):
         if not self.hosts:

@@ -179,7 +179,7 @@ impl<'a> Plan<'a> {
         let Some(health) = self.health else {
             return shell::person(
                 "No node has its data directory. Mount the disks. If they are lost, create a new cluster, and fill it \
-                 with `tidelog restore` from the archive, or with `tidelog import` from what is left.",
+                 with `tidelog restore --lost-at TIME` from the archive, or with `tidelog import` from what is left.",
             );
         };
         let old = match has_records {

@@ -115,7 +115,7 @@ fn records_that_only_the_archive_has_are_counted_with_their_jobs_and_delays() {
     }
 
     // An archive that does not answer never looks harmless.
-    std::fs::remove_dir_all(store.path()).unwrap();
+    store.close().unwrap();
     cluster.json(&["restart-node", "--node", "0", "--dir", cluster.text(), "--kill", "--force"]);
     let dry_run = ["channel", "configure", "t", "--retention-age", "3d", "--dry-run"];
     cluster.wait_for(&dry_run, "a warning", |answer| answer["preview"]["channels"][0]["unexamined"] == 200);

@@ -183,8 +183,8 @@ impl Context {
         let Some(tenant) = self.tenant() else { return Ok(()) };
         let handle = self.attached()?;
         let waiting = handle.waiting_changes();
-        let own = || handle.waiting_changes_of(self.cause(handle).actor.as_deref());
-        if waiting >= WAITING_FOR_TENANTS_MAX || waiting >= WAITING_OF_ONE_MAX && own() >= WAITING_OF_ONE_MAX
+        if waiting >= WAITING_OF_ONE_MAX
+            && !has_space(handle.waiting_actors(), &self.cause(handle).actor.unwrap_or_default())
         {
             return Err(BrokerError::AuditLogBehind { waiting: wide(waiting) });
         }
@@ -232,10 +232,10 @@ impl Context {
         self.record_event(kind, text).await
     }
 
-    /// Notes the event of a change that a client needs before it can read. A tenant waits for its turn, but never fails.
+    /// Notes the event of a change that a client needs before it can read. A tenant is slowed down afterwards, but never fails.
     pub(crate) async fn record_for_reading(&self, kind: EventKind, text: String) {
-        self.pace_changes(1).await;
         drop(self.record_within(BRIEF_RECORDING_MAX, kind, &text).await);
+        self.pace_changes(1).await;
     }
 
     /// Records a move of leaders or votes. It destroys nothing and may be a step of a repair, so it goes on without its record.
@@ -276,6 +276,18 @@ impl Context {
         let known = trims.entry(log).or_default();
         *known = to.max(*known);
     }
+}
+
+/// Whether one more change of `tenant` may wait behind those of these `actors`. A reader may exceed its share, but that takes no
+/// space from the others.
+fn has_space(actors: Vec<String>, tenant: &str) -> bool {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for actor in actors {
+        *counts.entry(actor).or_default() += 1;
+    }
+    let own = counts.get(tenant).copied().unwrap_or(0);
+    let within_shares: usize = counts.into_values().map(|count| count.min(WAITING_OF_ONE_MAX)).sum();
+    own < WAITING_OF_ONE_MAX && within_shares < WAITING_FOR_TENANTS_MAX
 }
 
 fn unrecorded() -> BrokerError {

@@ -62,14 +62,16 @@ async fn each_change_has_a_record_with_principal_and_address_and_then_leaves_the
         events.iter().any(|event| event.text.starts_with("deleted the offsets")),
         "before its confirmation"
     );
+    ann.channels().set_cursor(log, "reader".to_owned(), None).await.unwrap();
     ann.channels().delete_channel("payroll", None).await.unwrap();
 
-    let found = recorded(&own, changes, 4, &["sequence", "principal", "address", "kind"]).await;
+    let found = recorded(&own, changes, 5, &["sequence", "principal", "address", "kind"]).await;
     let expected = [
         json!([1, "client:test", "10.0.0.7", "access"]),
         json!([2, "user:ann", "10.0.0.7", "channel"]),
         json!([3, "user:ann", "10.0.0.7", "trim"]),
-        json!([4, "user:ann", "10.0.0.7", "channel"]),
+        json!([4, "user:ann", "10.0.0.7", "group"]),
+        json!([5, "user:ann", "10.0.0.7", "channel"]),
     ];
     assert_eq!(found, expected);
     eventually_async("an empty outbox", async || node.handle().catalogue().waiting_change_count() == 0).await;
@@ -202,6 +204,10 @@ async fn while_the_audit_log_takes_nothing_only_the_tenant_with_many_waiting_cha
     shop.records().produce(log, batch_of(&["a"])).await.unwrap();
     change_access(&own, AccessRequest::Allow(acl("user:shop", "read", "group:jobs"))).await;
     shop.queues().subscribe("jobs", "orders", Vec::new()).await.unwrap();
+    let cause = shop.cause(&node.handle());
+    for _ in 0..4_096 {
+        drop(node.handle().record_change(EventKind::Group, cause.clone(), "a further subscription"));
+    }
     channel(&ann, "payroll").await;
     change_access(&admin, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
     assert!(node.handle().catalogue().waiting_changes().any(|change| change.event.text.contains("payroll")));

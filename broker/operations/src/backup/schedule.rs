@@ -140,7 +140,7 @@ impl Task {
         self.tell_cluster().await;
     }
 
-    /// Makes one attempt, if the store is known to lack the last backup. During an outage the last listing counts.
+    /// Makes one attempt, unless the store is known to have the last backup. During an outage the last listing counts.
     async fn catch_up(&mut self, schedule: BackupSchedule, now: TimestampMs) {
         let due = last_due(now, schedule);
         let name = self.name_of(due);
@@ -148,7 +148,11 @@ impl Task {
         if self.client.now() >= self.attempts.listing_expires || !self.backups.as_ref().is_some_and(has_it) {
             self.list(now).await;
         }
-        let Some(backups) = &mut self.backups else { return };
+        let Some(backups) = &mut self.backups else {
+            // A store that never answers must miss backups too.
+            self.backups = Some(ScheduledBackups::default());
+            return;
+        };
         if has_it(backups) {
             backups.awaited = None;
             (self.attempts.next, self.attempts.pause_ticks) = Default::default();

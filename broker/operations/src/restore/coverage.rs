@@ -4,7 +4,7 @@
 //! the checkpoint is stale. So a restore of the newest state asks the coverage reports of the nodes, and is not complete if
 //! - nobody was archiving the group of a partition, or its newest checkpoint is gone,
 //! - no checkpoint has the partition,
-//! - all reports end long before the loss of the cluster.
+//! - the reports about its group end long before the loss of the cluster.
 //!
 //! The store looks the same whether all nodes were lost or have lost the store. Only the operator knows which it was. So the
 //! cluster counts as running until now, unless the operator says when it was lost.
@@ -12,6 +12,8 @@
 //! A backup needs no reports, because it has everything that was acknowledged before it began.
 //!
 //! Not here: how the nodes find the times in their reports (`tidelog_node::maintenance`).
+
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 use tidelog_archive::CurrentCheckpoint;
@@ -26,6 +28,9 @@ use super::source::{Source, contents_of};
 /// The reports of a cluster that archives end at most this long before its loss, in ms. They need about 45 s. The rest is for
 /// an operator who knows only the minute.
 const REPORTS_LAG_MS_MAX: i64 = 180_000;
+
+/// Each node that supports this apply version writes reports.
+const REPORTS_VERSION: u16 = 3;
 
 /// How far a restored partition lacks nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -77,30 +82,56 @@ impl Source {
         }
     }
 
-    /// What a restore of everything lacks besides records.
-    pub(super) fn stale_groups(&self) -> Vec<String> {
+    /// The groups that a restore of everything needs.
+    pub(super) fn all_groups(&self) -> BTreeSet<GroupId> {
         let mut groups = self.state.catalogue.as_ref().map(Catalogue::groups_in_use).unwrap_or_default();
         groups.insert(GroupId::META);
+        groups
+    }
+
+    /// What a restore of everything lacks besides records.
+    pub(super) fn stale_groups(&self) -> Vec<String> {
         let describe = |group| {
             self.doubt(group).map(|doubt| format!("the last changes of {}: {doubt}", contents_of(group)))
         };
-        groups.into_iter().filter_map(describe).collect()
+        self.all_groups().into_iter().filter_map(describe).collect()
     }
 
-    /// What is unknown if the archive ends long before the loss of the cluster. `None` without reports.
-    pub(super) fn unarchived_time(&self, lost_at: Option<TimestampMs>, now: TimestampMs) -> Option<String> {
-        let end = self.coverage.values().filter_map(|known| known.archived).max()?;
-        let gap_ms = lost_at.unwrap_or(now).get().saturating_sub(end.get());
-        let when = match lost_at {
-            Some(_) => "--lost-at, so no node was archiving then",
-            None => {
-                "now, and cannot show whether the cluster was lost then or has only lost the store; if it was lost, \
-                     repeat the command with --lost-at and the time of the loss"
+    /// What is unknown if the archive of one of these `groups` ends long before the loss of the cluster. `None` if the archive
+    /// does not show when it ends.
+    pub(super) fn unarchived_time(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        lost_at: Option<TimestampMs>,
+        now: TimestampMs,
+    ) -> Option<String> {
+        let reported = groups.iter().filter_map(|group| self.coverage.get(group)?.archived).min();
+        let end = reported.or_else(|| self.end_without_reports().filter(|_| !groups.is_empty()))?;
+        let last_report = self.coverage.values().filter_map(|known| known.archived).max().unwrap_or(end);
+        let (time, name) = match lost_at {
+            Some(lost_at) if last_report.get().saturating_sub(lost_at.get()) <= REPORTS_LAG_MS_MAX => {
+                (lost_at, "--lost-at, so no node was archiving then")
             }
+            Some(_) => {
+                (now, "now, and the cluster has run after --lost-at; without an offset, that time is in UTC")
+            }
+            None => (
+                now,
+                "now, and cannot show whether the cluster was lost then or has only lost the store; if it was lost, \
+                 repeat the command with --lost-at and the time of the loss",
+            ),
         };
+        let gap_ms = time.get().saturating_sub(end.get());
         (gap_ms > REPORTS_LAG_MS_MAX).then(|| {
-            format!("any later records and changes: the archive ends {} min before {when}", gap_ms / 60_000)
+            format!("any later records and changes: the archive ends {} min before {name}", gap_ms / 60_000)
         })
+    }
+
+    /// The nodes of this release report within seconds. So their archive without a report ends at about its last event.
+    fn end_without_reports(&self) -> Option<TimestampMs> {
+        let catalogue = self.state.catalogue.as_ref().filter(|_| self.backup.is_none())?;
+        let (last, _) = catalogue.events(None, 1);
+        last.first().map(|event| event.time).filter(|_| catalogue.version_known() >= REPORTS_VERSION)
     }
 
     fn doubt(&self, group: GroupId) -> Option<Doubt> {

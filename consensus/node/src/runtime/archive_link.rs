@@ -225,6 +225,14 @@ impl ArchiveLink {
         Arc::new(Self { config, archive, reader, backups, requests, lag_max, state, noted, leases, contents })
     }
 
+    /// A store that fails stays a finding when other settings of its archive change.
+    pub(super) fn inherit_failure(&self, before: &Self) {
+        if before.config.url == self.config.url {
+            let failing = locked(&before.state).failing.clone();
+            locked(&self.state).failing = failing;
+        }
+    }
+
     /// Lets the handle know what the archive has. Returns the requests for backups, but only to the first caller.
     pub(crate) fn serve(&self, contents: Arc<dyn ArchiveContents>) -> Option<mpsc::Receiver<BackupRequest>> {
         self.contents.get_or_init(|| contents);

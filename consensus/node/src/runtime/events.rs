@@ -69,13 +69,12 @@ impl NodeHandle {
         self.catalogue().waiting_change_count() + self.shared.outbox.count()
     }
 
-    /// The part of [`NodeHandle::waiting_changes`] that `actor` has caused.
+    /// The actor of each of the [`NodeHandle::waiting_changes`] that has one.
     #[must_use]
-    pub fn waiting_changes_of(&self, actor: Option<&str>) -> usize {
+    pub fn waiting_actors(&self) -> Vec<String> {
         let catalogue = self.catalogue();
-        let in_catalogue =
-            catalogue.waiting_changes().filter(|change| change.event.actor.as_deref() == actor);
-        in_catalogue.count() + self.shared.outbox.count_of(actor)
+        let in_catalogue = catalogue.waiting_changes().filter_map(|change| change.event.actor.clone());
+        in_catalogue.chain(self.shared.outbox.actors()).collect()
     }
 
     /// Records that acknowledged records of `logs` are gone, or may be. Never waits. The same `key` is recorded once,

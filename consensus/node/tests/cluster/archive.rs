@@ -98,6 +98,20 @@ impl Objects for Store {
     }
 }
 
+fn archive_config(store: &Arc<Store>) -> ArchiveConfig {
+    ArchiveConfig {
+        url: "memory".to_owned(),
+        objects: Arc::<Store>::clone(store),
+        segment_age: Duration::MAX,
+        bytes_per_second: None,
+        pause: Duration::from_millis(20),
+        cache_bytes: 1 << 20,
+        drill_every: None,
+        when_disk_full: WhenDiskFull::Refuse,
+        backup_schedule: None,
+    }
+}
+
 /// One node with an archive, and a log of which it keeps about one segment.
 struct Archived {
     cluster: Cluster,
@@ -114,17 +128,7 @@ impl Archived {
             config.storage = Arc::<FaultyDisk>::clone(&disk);
             config.tuning.checkpoints.bytes = 2_000;
             config.tuning.retention_pause = Duration::from_millis(20);
-            config.archive = Some(ArchiveConfig {
-                url: "memory".to_owned(),
-                objects: Arc::<Store>::clone(&store),
-                segment_age: Duration::MAX,
-                bytes_per_second: None,
-                pause: Duration::from_millis(20),
-                cache_bytes: 1 << 20,
-                drill_every: None,
-                when_disk_full: WhenDiskFull::Refuse,
-                backup_schedule: None,
-            });
+            config.archive = Some(archive_config(&store));
             change(config.archive.as_mut().unwrap());
         })
         .await;
@@ -454,6 +458,20 @@ async fn the_report_names_the_error_of_the_store_until_it_works_again() {
     archived.append(archived.log).await;
     let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains("a test"));
     archived.cluster.until("archiving fails", fails).await;
+    archived.store.refuses.store(false, Ordering::Relaxed);
+    archived.cluster.until("archiving works", || archived.report().failing.is_none()).await;
+}
+
+/// Regression: a change of any setting of the archive made the node forget that its store fails, so the verdict was healthy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_keeps_its_error_when_another_setting_changes() {
+    let archived = Archived::start(|_| {}).await;
+    archived.store.refuses.store(true, Ordering::Relaxed);
+    archived.append(archived.log).await;
+    archived.cluster.until("archiving fails", || archived.report().failing.is_some()).await;
+    let changed = ArchiveConfig { cache_bytes: 2 << 20, ..archive_config(&archived.store) };
+    archived.cluster.node(0).use_archive(Some(changed));
+    assert!(archived.report().failing.is_some());
     archived.store.refuses.store(false, Ordering::Relaxed);
     archived.cluster.until("archiving works", || archived.report().failing.is_none()).await;
 }

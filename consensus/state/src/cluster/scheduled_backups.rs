@@ -37,7 +37,7 @@ encode_struct! {
 }
 
 impl Catalogue {
-    /// `None` without a schedule, and until a leader has listed the store.
+    /// `None` without a schedule.
     #[must_use]
     pub const fn scheduled_backups(&self) -> Option<&ScheduledBackups> {
         self.scheduled_backups.as_ref()

@@ -104,10 +104,15 @@ impl Configuration {
         let mut keys: Vec<(String, String)> = over.clone().into_iter().collect();
         keys.retain(|(key, _)| section_of(key) == section.name());
         keys.iter().try_for_each(|(key, _)| check_key(key))?;
-        if section == Section::Oidc && over.get("oidc.issuer").is_some_and(String::is_empty) {
-            // These keys need an issuer. An operator must be able to withdraw it without a change of the files.
-            let of_issuer = KEYS.iter().filter(|key| section_of(key.name) == section.name());
-            keys.extend(of_issuer.map(|key| (key.name.to_owned(), key.default.to_owned())));
+        let address = match section {
+            Section::Oidc => over.get("oidc.issuer"),
+            Section::Schemas => over.get("schemas.registry"),
+            Section::Archive => None,
+        };
+        if address.is_some_and(String::is_empty) {
+            // The other keys need the service. An operator must be able to withdraw it without a change of the files.
+            let of_service = KEYS.iter().filter(|key| section_of(key.name) == section.name());
+            keys.extend(of_service.map(|key| (key.name.to_owned(), key.default.to_owned())));
         }
         for (withdrawn, _) in over.iter().filter(|(key, value)| key.ends_with(".issuer") && value.is_empty())
         {
@@ -226,6 +231,14 @@ mod tests {
         assert_eq!(file(&pods).shared_values(), values(&pods));
 
         assert_eq!(issuers(&with_console(&pods), &[("oidc.issuers.pods.issuer", "")]).len(), 1);
+    }
+
+    /// Regression: another node had shared a user for the registry. A node without its password then refused to switch the
+    /// registry off.
+    #[test]
+    fn an_empty_registry_needs_no_password() {
+        let over = values(&[("schemas.registry", ""), ("schemas.user", "reader")]);
+        assert_eq!(file(&[]).overlaid(Section::Schemas, &over).unwrap().settings.schemas_user, None);
     }
 
     /// Regression: the old provider could sign tokens of the new one.

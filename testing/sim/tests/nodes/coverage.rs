@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use tidelog_archive::{Archive, Objects};
+use tidelog_archive::{Archive, GroupCoverage, Objects};
 use tidelog_operations::restore::{self, Options, Restored, Scratch, Until, Wanted};
 
 use super::*;
@@ -149,6 +149,10 @@ fn an_archive_that_ends_long_before_the_loss_of_its_cluster_is_not_verified() {
         let older = restore("older", Options { until, ..Options::default() }).await;
         assert!(older.complete, "it wants no later record: {older:?}");
 
+        let too_early = Options { lost_at: Some(TimestampMs(1)), ..Options::default() };
+        let restored = restore("early", too_early).await;
+        assert!(restored.missing[0].contains("has run after --lost-at"), "{restored:?}");
+
         // The same objects remain of a cluster that was lost at the time of the outage.
         for (name, lost_at, is_complete) in
             [("a", outage, true), ("b", cluster.node(0).cluster_time(), false)]
@@ -156,5 +160,49 @@ fn an_archive_that_ends_long_before_the_loss_of_its_cluster_is_not_verified() {
             let restored = restore(name, Options { lost_at, ..Options::default() }).await;
             assert_eq!(restored.complete, is_complete, "{restored:?}");
         }
+    });
+}
+
+/// Regression: the newest report about any group counted for all groups. So if one node reached the store again shortly before
+/// the loss of the cluster, a restore was "verified" without the records that the others had got during the outage.
+#[test]
+fn a_recent_report_about_one_group_does_not_cover_another() {
+    Cluster::with_idle_archive().play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        cluster.pause(LONG).await;
+        let store = cluster.store.clone().unwrap();
+        for name in store.names() {
+            store.second.put(&name, store.get(&name, u64::MAX).await.unwrap()).await.unwrap();
+        }
+        store.fall_silent();
+        cluster.append(group, log, 3).await;
+        cluster.pause(2 * LONG).await;
+        let lost_at = cluster.node(0).cluster_time();
+        let of_meta = GroupCoverage { archived: lost_at, ..GroupCoverage::default() };
+        let archive = Archive::new(Arc::clone(&store.second), cluster.node(0).archive_id().unwrap());
+        archive.store_coverage(NodeId(7), &[(GroupId::META, of_meta)].into()).await.unwrap();
+
+        let options = Options { lost_at, ..Options::default() };
+        let restored = cluster.restore_from(Arc::clone(&store.second), "copy", options).await;
+        assert!(restored.check().is_err(), "{restored:?}");
+    });
+}
+
+/// Regression: all nodes lost the store in its first seconds, before their first reports. That looked like the archive of an
+/// older release, so a restore was "verified" without the later records.
+#[test]
+fn an_archive_that_ends_before_its_first_report_is_not_verified() {
+    Cluster::with_idle_archive().play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        cluster.pause(LONG).await;
+        let store = cluster.store.clone().unwrap();
+        for name in store.names().iter().filter(|name| !name.contains("coverage")) {
+            store.second.put(name, store.get(name, u64::MAX).await.unwrap()).await.unwrap();
+        }
+        cluster.append(group, log, 3).await;
+        cluster.pause(2 * LONG).await;
+
+        let restored = cluster.restore_from(Arc::clone(&store.second), "copy", Options::default()).await;
+        assert!(restored.missing[0].contains("min before now"), "{restored:?}");
     });
 }

@@ -123,6 +123,19 @@ fn a_missed_backup_is_a_finding_until_the_cluster_has_caught_up() {
     });
 }
 
+/// Regression: a leader that had never listed the store made no attempt, and so missed no backup.
+#[test]
+fn a_store_that_is_down_from_the_start_misses_backups() {
+    Cluster::with_schedule().play(async |cluster| {
+        let (group, _) = cluster.begin().await;
+        cluster.settle(group).await;
+        cluster.store.as_ref().unwrap().fall_silent();
+        cluster.follow_schedule();
+        cluster.pause(2 * EVERY).await;
+        assert!(cluster.missed_backup().await.is_some());
+    });
+}
+
 /// Regression: only the memory of the leader had the missed backup. Its successor could not list the store, and so
 /// reported nothing.
 #[test]

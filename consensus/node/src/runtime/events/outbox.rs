@@ -66,10 +66,9 @@ impl Outbox {
         self.0.borrow().notes.len()
     }
 
-    /// The number of events that `wanted` has caused.
-    pub(super) fn count_of(&self, wanted: Option<&str>) -> usize {
-        let is_wanted = |note: &&Note| matches!(&note.topic, Topic::Event { actor, .. } | Topic::Request { actor, .. } if actor.as_deref() == wanted);
-        self.0.borrow().notes.iter().filter(is_wanted).count()
+    /// The actor of each event that has one.
+    pub(super) fn actors(&self) -> Vec<String> {
+        self.0.borrow().notes.iter().filter_map(actor_of).collect()
     }
 
     /// Completes once the note with this number has left.
@@ -112,6 +111,11 @@ impl Outbox {
     }
 }
 
+fn actor_of(note: &Note) -> Option<String> {
+    let (Topic::Event { actor, .. } | Topic::Request { actor, .. }) = &note.topic else { return None };
+    actor.clone()
+}
+
 fn key_of(note: &Note) -> Option<&str> {
     if let Topic::Loss { key, .. } = &note.topic { Some(key) } else { None }
 }
@@ -133,7 +137,7 @@ mod tests {
         }
         let change = note(Topic::Event { kind: EventKind::Trim, actor: Some("user:ann".to_owned()) });
         assert_eq!(outbox.push_record(change), Some(wide(EVENTS_MAX)));
-        assert_eq!(outbox.count_of(Some("user:ann")), 1);
+        assert_eq!(outbox.actors(), ["user:ann"]);
         outbox.push(loss.clone());
         outbox.push(loss.clone());
         let (mut sent, mut dropped) = (Vec::new(), None);

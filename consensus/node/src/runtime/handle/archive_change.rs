@@ -49,7 +49,13 @@ pub enum UnfitArchive {
 impl NodeHandle {
     /// Ends the work on the present archive, and begins it with `config`. Running backups repeat their steps.
     pub fn use_archive(&self, config: Option<ArchiveConfig>) {
-        self.shared.archive.send_modify(|in_use| in_use.link = config.map(ArchiveLink::new));
+        self.shared.archive.send_modify(|in_use| {
+            let next = config.map(ArchiveLink::new);
+            if let Some((before, next)) = in_use.link.as_ref().zip(next.as_ref()) {
+                next.inherit_failure(before);
+            }
+            in_use.link = next;
+        });
     }
 
     /// Says that the node uses the archive of the cluster settings with this revision.

@@ -227,7 +227,7 @@ fn missed_backup(report: &NodeReport) -> Option<Finding> {
         |error| format!("the last attempt has failed: {error}"),
     );
     let newest = newest.as_ref().map_or_else(
-        || "the store has no scheduled backup".to_owned(),
+        || "no scheduled backup is known".to_owned(),
         |name| format!("the newest scheduled backup is {name}"),
     );
     Some(Finding {

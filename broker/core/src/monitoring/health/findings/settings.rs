@@ -95,8 +95,8 @@ fn unusable(section: Section, all: &[(NodeId, NodeSettings)]) -> Option<Finding>
         Section::Schemas => "This loses no record. Such a node shows and searches no record by its schema.",
     };
     let next = person(
-        "Give the node the secret or the key that the evidence names, and restart it if that changes its configuration. Or undo \
-         the change with `tidelog cluster config revert`.",
+        "Give the node the secret or the key that the evidence names, and restart it if that changes its configuration. Or switch \
+         the service off, with an empty address in `tidelog cluster config set`.",
     );
     Some(Finding {
         nodes,
