@@ -423,17 +423,25 @@ impl Channels<'_> {
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             return Err(invalid_request!("cursor name: 1 to 255 bytes are allowed"));
         }
+        let existed = handle.readers().cursors_as_set(log).is_some_and(|all| all.contains_key(&name));
         let command = if let Some(offset) = offset {
             LogCommand::SetCursor { name: name.clone(), offset }
         } else {
-            self.context.admit_changes(1).await?;
+            self.context.admit_changes(usize::from(existed)).await?;
             LogCommand::DeleteCursor { name: name.clone() }
         };
         match handle.submit(group, Command::Log { log, command }, self.context.limits().request).await? {
             Outcome::CursorSet { .. } => Ok(()),
+            // The node's own cursors come and go with each batch that a mirror sends back.
+            Outcome::CursorDeleted if self.context.actor().is_none() => Ok(()),
             Outcome::CursorDeleted => {
-                let text = format!("deleted cursor {} in {}", quoted(&name), handle.describe_log(log));
-                self.context.record_event(EventKind::Group, text).await
+                let cursor = format!("cursor {} in {}", quoted(&name), handle.describe_log(log));
+                if existed {
+                    self.context.record_event(EventKind::Group, format!("deleted {cursor}")).await
+                } else {
+                    let text = format!("asked to delete {cursor}, which was gone");
+                    self.context.record_repetition(EventKind::Group, text).await
+                }
             }
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }

@@ -19,10 +19,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tidelog_broker::Context;
 use tidelog_messages::protocol::{
-    ErrorReply, JobOutcome, JobProgress, LogResult, MirrorJob, MirrorWork, OffsetSpec,
+    ErrorReply, EventKind, JobOutcome, JobProgress, LogResult, MirrorJob, MirrorWork, OffsetSpec,
 };
 use tidelog_state::channels::Channel;
+use tidelog_state::cluster::events::quoted;
 use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::{LogId, Offset};
 use tokio::sync::{OnceCell, watch};
@@ -99,6 +101,7 @@ impl Jobs {
 /// Starts a job if that is needed and possible, and waits a moment for its result.
 pub(crate) async fn answer(
     mirrors: &Arc<Mirrors>,
+    caller: Arc<Context>,
     name: String,
     job: MirrorJob,
 ) -> Result<JobProgress, ErrorReply> {
@@ -110,7 +113,7 @@ pub(crate) async fn answer(
             let end = mirrors.broker.records().offset_at(log, OffsetSpec::Latest, false).await;
             end.map_err(|error| error.reply())?;
         }
-        start(mirrors, &key).map_err(JobError::reply)?;
+        start(mirrors, caller, &key).map_err(JobError::reply)?;
     }
     let running = Ok(JobProgress::Running(mirrors.broker.node()));
     let Some(mut finished) = mirrors.jobs.ask(&key, effects.now()) else {
@@ -135,7 +138,7 @@ const fn log_of(work: &MirrorWork) -> Option<LogId> {
 }
 
 /// Does nothing if the job has to wait for others.
-fn start(mirrors: &Arc<Mirrors>, key: &Key) -> Result<()> {
+fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> {
     let ((name, job), catalogue) = (key, mirrors.catalogue());
     let mirror = catalogue.mirror(name).ok_or_else(|| JobError::Gone { what: format!("mirror `{name}`") })?;
     let to = match &job.work {
@@ -174,9 +177,11 @@ fn start(mirrors: &Arc<Mirrors>, key: &Key) -> Result<()> {
         let whole = listed;
         let Listed(mirrors, key) = &whole;
         let working = async {
-            result.send_replace(Some(
-                Job { mirrors, run: &run }.work(&key.1.work).await.map_err(JobError::reply),
-            ));
+            let done = match record_copy(mirrors, &caller, &key.1.work).await {
+                Ok(()) => Job { mirrors, run: &run }.work(&key.1.work).await,
+                Err(error) => Err(error),
+            };
+            result.send_replace(Some(done.map_err(JobError::reply)));
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -186,6 +191,20 @@ fn start(mirrors: &Arc<Mirrors>, key: &Key) -> Result<()> {
         }
     }));
     Ok(())
+}
+
+/// A job runs as the node. So the audit log must know who has ordered a copy, before any record leaves the cluster.
+async fn record_copy(mirrors: &Mirrors, caller: &Context, work: &MirrorWork) -> Result<()> {
+    let MirrorWork::CopyTail(log, destination) = work else { return Ok(()) };
+    let catalogue = mirrors.catalogue();
+    let channel = catalogue.name_of(log.generation).unwrap_or_default();
+    let text = format!(
+        "asked to copy the tail of partition {} of channel {} to {}",
+        log.partition,
+        quoted(channel),
+        quoted(&destination.to)
+    );
+    Ok(caller.record_event(EventKind::Channel, text).await?)
 }
 
 async fn abandoned(mirrors: &Mirrors, key: &Key) {

@@ -130,7 +130,8 @@ pub(crate) async fn pause(mirrors: &Mirrors, caller: &Context, name: &str, pause
     change(mirrors, caller, name, id, MirrorChange::Pause { paused }).await?;
     retried?;
     if !paused && catalogue.mirrored(name).any(|(_, link)| link.halted) {
-        caller.note_event(EventKind::Channel, format!("asked mirror `{name}` to retry its halted copies"));
+        let text = format!("asked mirror `{name}` to retry its halted copies");
+        caller.record_event(EventKind::Channel, text).await.map_err(|error| error.reply())?;
     }
     Ok(following(&catalogue, name))
 }

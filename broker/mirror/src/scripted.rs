@@ -12,7 +12,9 @@ use tidelog_messages::kafka::{
     self, ApiKey, ApiVersion, Batches, ErrorCode, FetchPartition, FetchRequest, FetchResponse, PartitionData,
     Request, Response,
 };
-use tidelog_messages::protocol::MirrorSpec;
+use tidelog_messages::protocol::{
+    self, Answer, JobProgress, MirrorAnswer, MirrorJob, MirrorRequest, MirrorSpec,
+};
 use tidelog_state::channels::NewChannel;
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::mirrors::{MirrorChange, MirrorMarks, MirroredChannel};
@@ -441,6 +443,15 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
+    /// Starts a job of the mirror, or asks for its result.
+    pub(crate) async fn job(&self, job: MirrorJob) -> JobProgress {
+        let request = protocol::Request::Mirror(Box::new(MirrorRequest::Job { name: NAME.to_owned(), job }));
+        let answer = Box::pin(self.mirrors.broker.answer(request)).await.unwrap();
+        let Answer::Mirror(answer) = answer else { panic!("{answer:?}") };
+        let MirrorAnswer::Job(progress) = *answer else { panic!("{answer:?}") };
+        progress
+    }
+
     pub(crate) async fn start(rate: Option<u64>) -> Self {
         let ((node, broker), source) = (TestNode::start_with_broker().await, Scripted::default());
         source.with(|script| script.cluster_id = "first".to_owned());

@@ -152,7 +152,7 @@ impl MirrorService for Mirrors {
                 Box::pin(async move { lifecycle::pause(&self, &caller, &name, paused).await })
             }
             MirrorRequest::Job { name, job } => {
-                Box::pin(async move { jobs::answer(&self, name, job).await.map(MirrorAnswer::Job) })
+                Box::pin(async move { jobs::answer(&self, caller, name, job).await.map(MirrorAnswer::Job) })
             }
             MirrorRequest::Retry { name } => Box::pin(async move { copies::retry(&self, &name).await }),
             MirrorRequest::Recopy { name, topics, accept_loss } => {

@@ -15,6 +15,7 @@ use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::Settings;
 use crate::signatures::{ALGORITHMS, is_signed};
 use crate::token::Unverified;
 
@@ -27,6 +28,9 @@ const TRIED_MAX: usize = 8;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Keys {
     issuer: String,
+    /// The setting `jwks_url` at the time of the fetch.
+    #[serde(default)]
+    url: Option<String>,
     keys: Vec<Key>,
 }
 
@@ -56,12 +60,13 @@ impl Key {
 }
 
 impl Keys {
-    /// Ignores a `stored` text that is damaged, or from another issuer.
-    pub(crate) fn new(issuer: &str, stored: Option<&str>) -> Self {
+    /// Ignores a `stored` text that is damaged, or from another issuer or address. An operator may have replaced that
+    /// address because it is no longer trusted.
+    pub(crate) fn new(settings: &Settings, stored: Option<&str>) -> Self {
+        let (issuer, url) = (settings.issuer.clone(), settings.jwks_url.clone());
         let stored = stored.and_then(|text| serde_json::from_str::<Self>(text).ok());
-        stored
-            .filter(|keys| keys.issuer == issuer)
-            .unwrap_or_else(|| Self { issuer: issuer.to_owned(), keys: Vec::new() })
+        let usable = stored.filter(|keys| keys.issuer == issuer && keys.url == url);
+        usable.unwrap_or(Self { issuer, url, keys: Vec::new() })
     }
 
     /// Takes a new key set, and returns the number of its usable keys. Providers also list keys for other purposes.

@@ -63,8 +63,7 @@ impl Provider {
     /// Has no effect. `stored` is the last text of [`Environment::store`].
     #[must_use]
     pub fn new(settings: Settings, environment: Box<dyn Environment>, stored: Option<&str>) -> Self {
-        let state =
-            State { keys: Keys::new(&settings.issuer, stored), begun: 0, succeeded: 0, failure: None };
+        let state = State { keys: Keys::new(&settings, stored), begun: 0, succeeded: 0, failure: None };
         Self { settings, environment, state: watch::Sender::new(state), wanted: Notify::new() }
     }
 

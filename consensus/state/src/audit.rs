@@ -31,6 +31,8 @@ pub const AUDIT_CHANNEL: &str = "__tidelog_audit";
 pub const CHANGES: Partition = Partition(0);
 /// Its partition for logins, refusals and accesses.
 pub const ACTIVITY: Partition = Partition(1);
+/// The number of these partitions.
+pub(crate) const AUDIT_PARTITIONS: u32 = 2;
 /// The generations of audit logs are above this number. They stay below 2^53, so JSON has them exactly.
 const GENERATIONS_ABOVE: u64 = 1_000_000_000_000_000;
 /// 90 days.
@@ -127,7 +129,7 @@ impl Catalogue {
         let new = NewChannel {
             name: AUDIT_CHANNEL.to_owned(),
             uuid,
-            partitions: 2,
+            partitions: AUDIT_PARTITIONS,
             replicas: None,
             segment_bytes: SEGMENT_BYTES,
         };

@@ -40,9 +40,10 @@ pub use command::{ChannelChange, ChannelStart, NewChannel};
 pub use defaults::DEFAULTS_MAX;
 pub(crate) use defaults::check_prefix;
 pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
-pub(crate) use generations::EndedGeneration;
+pub(crate) use generations::{ALL_CHANNELS_MAX, EndedGeneration};
 pub use generations::{
-    AUTO_COPIES, CHANNELS_MAX, ENDED_GENERATIONS_MAX, PARTITIONS_MAX, REPLICAS_MAX, START_OFFSET_MAX,
+    ALL_PARTITIONS_MAX, AUTO_COPIES, CHANNELS_MAX, ENDED_GENERATIONS_MAX, PARTITIONS_MAX, REPLICAS_MAX,
+    START_OFFSET_MAX,
 };
 pub(crate) use recent_ends::RecentEnds;
 pub use reconcile::{GroupProgress, reconcile};

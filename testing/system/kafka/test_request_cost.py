@@ -28,7 +28,7 @@ ALLOCATORS = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"]
 CLOCKS = ["clock_gettime", "__clock_gettime"]
 # System calls are only printed: most of them wake threads, so they depend on the scheduler.
 JUDGED = ["instructions", "allocations"]
-GROWTH_MAX = 1.05
+GROWTH_MAX = 1.02
 CALLGRIND = "valgrind --tool=callgrind --instr-atstart=no --collect-systime=yes --compress-strings=no --fair-sched=yes"
 
 

@@ -41,6 +41,8 @@ def test_after_a_failover_the_old_side_saves_its_tail_and_becomes_the_standby(so
     for _ in range(2):
         source.run("mirror", "copy-tail", "new", "--to", "new", "--prefix", "lost.")
         assert list(target.stored("lost.orders").values()) == lost
+    # Regression: the job ran as the node, so nothing said who had copied records to another cluster.
+    assert "asked to copy the tail of partition 0 of channel `orders` to `new`" in source.run("events")
     source.run("mirror", "recopy", "new", "--topics", "orders")
     # By now, retention would have removed the first records if it counted the gap.
     source.gets("orders", expected)

@@ -16,7 +16,7 @@ use tidelog_archive::{Archive, BackupName};
 use tidelog_client::Client;
 use tidelog_operations::OperationError;
 use tidelog_operations::backup::list::{Listed, ListedBackup, ListedPartition, list};
-use tidelog_operations::backup::{self, Options, Taken};
+use tidelog_operations::backup::{self, Options, Taken, schedule};
 use tidelog_wire::ids::{LogId, Partition};
 
 use crate::confirm::{Consent, Question, fact};
@@ -56,7 +56,7 @@ enum Action {
 #[derive(Debug, Args)]
 struct Take {
     /// Name of the backup: up to 40 lower-case letters, digits, `-` and `.`. Default: the time in UTC.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = manual_name)]
     name: Option<BackupName>,
     /// Only this channel, with its cursors, offsets, share groups and their dead-letter channels. Can be repeated.
     /// Default: the whole cluster.
@@ -133,6 +133,14 @@ async fn ask(archive: &Archive, name: &str, profile: Option<&Path>) -> Result<()
     };
     let facts = vec![("created", backup.map(|backup| backup.created.clone())), ("size", backup.map(size))];
     Question { cluster, action: format!("Delete backup {name}"), facts }.ask()
+}
+
+/// The schedule would take a backup with one of its names for its own, also if that has only one channel.
+fn manual_name(text: &str) -> Result<BackupName, String> {
+    if text.starts_with(schedule::PREFIX) {
+        return Err(format!("only scheduled backups begin with `{}`", schedule::PREFIX));
+    }
+    text.parse::<BackupName>().map_err(|error| error.to_string())
 }
 
 async fn take(
@@ -221,5 +229,17 @@ fn state(backup: &ListedBackup) -> &'static str {
         "key files are missing"
     } else {
         "listed in the store"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a manual backup of one channel had the name that was due. So the cluster took none, and was healthy.
+    #[test]
+    fn a_manual_backup_cannot_have_a_name_of_the_schedule() {
+        manual_name("before-the-upgrade").unwrap();
+        manual_name("scheduled-20270105-0000").unwrap_err();
     }
 }

@@ -28,8 +28,9 @@ impl Channels<'_> {
             may(Operation::Create) || may(Operation::Alter) || may_create_any()
         };
         let admit = |what: &str, budget: &Arc<Budget>, amount, size: fn(&Channel) -> u64| {
-            let all = catalogue.channels().map(size).sum();
-            let count = || Stored { own: catalogue.channels().filter(is_own).map(size).sum(), all };
+            let all = catalogue.channels_of_clients().map(size).sum();
+            let count =
+                || Stored { own: catalogue.channels_of_clients().filter(is_own).map(size).sum(), all };
             budget.admit(client, amount, all, count).map_err(|InUse { used, max, .. }| {
                 invalid_request!(
                     "{client} would have {used} {what}, but its share of the cluster is {max}: delete channels that it \

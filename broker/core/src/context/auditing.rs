@@ -214,7 +214,10 @@ impl Context {
 
     /// Notes the event of a change that no entry of the meta group has made. With an audit log, it waits until the catalogue has the
     /// event. If it fails, the change is made, but must not be confirmed.
-    pub(crate) async fn record_event(&self, kind: EventKind, text: String) -> Result<(), BrokerError> {
+    ///
+    /// # Errors
+    /// [`ProposeError::MayHaveCommitted`]: the meta group has not taken the event in time.
+    pub async fn record_event(&self, kind: EventKind, text: String) -> Result<(), BrokerError> {
         self.record_within(self.retry_time(), kind, &text).await
     }
 

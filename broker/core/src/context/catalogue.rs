@@ -127,7 +127,7 @@ impl Context {
     }
 
     /// Notes an event that the client has caused.
-    pub fn note_event(&self, kind: EventKind, text: impl AsRef<str>) {
+    pub(crate) fn note_event(&self, kind: EventKind, text: impl AsRef<str>) {
         if let Ok(handle) = self.attached() {
             handle.note_request(kind, self.cause(handle), text.as_ref());
         }

@@ -70,6 +70,18 @@ impl ConsumerGroups<'_> {
 
     /// Deletes a group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
+        let deleted = self.delete_existing(name).await;
+        // Kafka's request also deletes share groups, which have their own record.
+        let is_share_group =
+            || self.context.handle().is_some_and(|node| node.catalogue().share_groups().get(name).is_some());
+        if deleted == Err(ErrorCode::GROUP_ID_NOT_FOUND) && !is_share_group() {
+            let text = format!("asked to delete consumer group {}, which was gone", quoted(name));
+            self.record_repetition(text).await?;
+        }
+        deleted
+    }
+
+    async fn delete_existing(self, name: &str) -> Result<(), ErrorCode> {
         let located = self.locate(Operation::Delete, name, Missing::Leave).await?;
         if located.read(|stored| stored.is_some()).await? {
             self.admit_change().await?;

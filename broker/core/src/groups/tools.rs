@@ -70,10 +70,7 @@ impl ConsumerGroups<'_> {
                 self.stored_commits(&name).await.map(|commits| Answer::Mirror(Box::new(commits)))
             }
             ConsumerRequest::Delete { .. } => match self.delete(&name).await {
-                Err(ErrorCode::GROUP_ID_NOT_FOUND) => {
-                    let text = format!("asked to delete consumer group {}, which was gone", quoted(&name));
-                    self.record_repetition(text).await.map(|()| Answer::Done)
-                }
+                Err(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Answer::Done),
                 deleted => deleted.map(|()| Answer::Done),
             },
         };

@@ -106,10 +106,20 @@ impl WorkQueues<'_> {
             .await
             .into_iter()
             .collect::<Result<(), _>>()?;
-        self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
-        let text = format!("subscribed share group {} to channel {}", quoted(group), quoted(channel));
+        self.activate(group, channel, queue).await
+    }
+
+    /// The last step of a subscription. An unknown outcome gets a record too, because the retry may find nothing left to do.
+    async fn activate(self, group: &str, channel: &str, queue: QueueId) -> Result<(), BrokerError> {
+        let changed = self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await;
+        let verb = match &changed {
+            Ok(_) => "subscribed",
+            Err(BrokerError::Propose(ProposeError::MayHaveCommitted { .. })) => "may have subscribed",
+            Err(error) => return Err(error.clone()),
+        };
+        let text = format!("{verb} share group {} to channel {}", quoted(group), quoted(channel));
         self.context.record_for_reading(EventKind::Group, text).await;
-        Ok(())
+        changed.map(drop)
     }
 
     async fn check_no_consumers(self, group: &str) -> Result<(), BrokerError> {
@@ -292,6 +302,12 @@ impl WorkQueues<'_> {
         match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => {
                 self.shared.table.wake(group);
+                let text = format!(
+                    "restored the queue of share group {} in {}",
+                    quoted(group),
+                    handle.describe_log(log)
+                );
+                self.context.record_event(EventKind::Group, text).await?;
                 Ok(true)
             }
             outcome if outcome == QueueRefusal::InUse.into() => Ok(false),

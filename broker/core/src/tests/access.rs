@@ -45,7 +45,7 @@ const FREE: &[(&str, &str)] = &[
     ("attach_mirrors", "part of the start"),
     ("reload_master_keys", "follows a signal, and no request"),
     ("new_channel", "a rule"),
-    ("note_event", "follows a change that has the check"),
+    ("record_event", "follows a change that has the check"),
     ("start_audit_log", "part of the start"),
     ("flush_audit_log", "part of the stop"),
     ("note_login", "part of a login"),

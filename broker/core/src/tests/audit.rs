@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use tidelog_messages::kafka::ErrorCode;
 use tidelog_messages::protocol::{AccessRequest, EventKind};
 use tidelog_state::audit::{ACTIVITY, AUDIT_CHANNEL, AuditCommand, CHANGES};
 use tidelog_state::command::MetaCommand;
@@ -75,6 +76,31 @@ async fn each_change_has_a_record_with_principal_and_address_and_then_leaves_the
     ];
     assert_eq!(found, expected);
     eventually_async("an empty outbox", async || node.handle().catalogue().waiting_change_count() == 0).await;
+}
+
+/// Regression: any reader could write "deleted cursor" for any name, the node's own cursors had records, and Kafka's
+/// repetition of a deletion had none.
+#[tokio::test]
+async fn a_deletion_that_finds_nothing_is_recorded_as_a_request() {
+    let (_node, own, changes) = audited().await;
+    let log = channel(&own, "orders").await;
+    let admin = client(&own, "client:test");
+    for (broker, name) in [(&own, "internal"), (&admin, "reader")] {
+        broker.channels().set_cursor(log, name.to_owned(), Some(Offset(0))).await.unwrap();
+        broker.channels().set_cursor(log, name.to_owned(), None).await.unwrap();
+    }
+    admin.channels().set_cursor(log, "other".to_owned(), None).await.unwrap();
+    eventually_async("the coordinator", async || {
+        admin.consumer_groups().delete("billing").await == Err(ErrorCode::GROUP_ID_NOT_FOUND)
+    })
+    .await;
+
+    let expected = [
+        json!(["deleted cursor `reader` in partition 0 of channel `orders`"]),
+        json!(["asked to delete cursor `other` in partition 0 of channel `orders`, which was gone"]),
+        json!(["asked to delete consumer group `billing`, which was gone"]),
+    ];
+    assert_eq!(recorded(&own, changes, 4, &["text"]).await[1..], expected);
 }
 
 #[tokio::test]

@@ -113,7 +113,14 @@ impl<'a> Transactions<'a> {
                         format!("asked to abort transaction {number} of {}, which was aborted", quoted(id));
                     self.context.record_repetition(EventKind::Trim, text).await
                 }
-                _ => Err(not_aborted()),
+                // The id no longer has the number of that transaction, so this proves no success.
+                Phase::Idle if known.last == Some(TransactionEnd::Aborted) => {
+                    let text =
+                        format!("asked to abort transaction {number} of {}, which had ended", quoted(id));
+                    self.context.record_repetition(EventKind::Trim, text).await?;
+                    Err(not_aborted())
+                }
+                Phase::Idle | Phase::Open { .. } | Phase::Ending { .. } => Err(not_aborted()),
             };
         }
         // An open transaction blocks readers, so its abort is a repair: it is slowed down, but never refused.

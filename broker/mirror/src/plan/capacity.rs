@@ -99,10 +99,10 @@ impl Planner<'_> {
         self.check_limit(
             "channels",
             wide(new.len()),
-            wide(self.catalogue.channels().count()),
+            wide(self.catalogue.channels_of_clients().count()),
             CHANNELS_MAX.into(),
         );
-        let used = self.catalogue.channels().map(|channel| u64::from(channel.partitions())).sum();
+        let used = self.catalogue.channels_of_clients().map(|channel| u64::from(channel.partitions())).sum();
         let needed = new.iter().map(|topic| u64::from(topic.partitions)).sum();
         self.check_limit("partitions", needed, used, PARTITIONS_MAX.into());
 

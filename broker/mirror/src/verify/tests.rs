@@ -16,8 +16,7 @@ async fn verify(fixture: &Fixture, topic: &str, partition: usize) -> LogResult {
     let run = u64::try_from(fixture.mirrors.effects().now().as_nanos()).unwrap();
     let job = MirrorJob { run, work: MirrorWork::VerifyLog(fixture.log(topic, partition)) };
     loop {
-        let progress = Box::pin(crate::jobs::answer(&fixture.mirrors, NAME.to_owned(), job.clone())).await;
-        if let JobProgress::Log(result) = progress.unwrap() {
+        if let JobProgress::Log(result) = fixture.job(job.clone()).await {
             return result;
         }
     }

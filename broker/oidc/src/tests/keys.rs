@@ -109,6 +109,18 @@ async fn a_file_replaces_the_provider_and_damaged_stored_keys_are_ignored() {
     assert!(world.state().requests.is_empty());
 }
 
+/// Regression: the keys of a replaced address still signed tokens for 5 minutes.
+#[tokio::test(start_paused = true)]
+async fn another_address_of_the_keys_ends_the_stored_ones() {
+    let world = World::new();
+    world.node().await.verify(&token_of(1)).await.unwrap();
+    world.serve("/new-keys", json!({ "keys": [key(2)] }));
+
+    let node = world.node_with(|settings| settings.jwks_url = Some(format!("{ISSUER}/new-keys"))).await;
+    node.verify(&token_of(2)).await.unwrap();
+    assert_fails(node.verify(&token_of(1)).await, "E2704");
+}
+
 #[test]
 fn only_this_machine_needs_no_tls() {
     for url in ["https://a.example/b", "http://localhost:1", "http://127.0.0.2", "http://[::1]:1"] {

@@ -33,7 +33,7 @@ use crate::client::AdminClient;
 use crate::error::OperationError;
 
 /// The names of scheduled backups begin with this.
-const PREFIX: &str = "scheduled-";
+pub const PREFIX: &str = "scheduled-";
 /// Time between two looks at the schedule.
 const TICK: Duration = Duration::from_secs(5);
 /// Ticks are shorter if an interval would have fewer of them. Only the simulator has such intervals.

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use tidelog_archive::CurrentCheckpoint;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::versions::COVERAGE_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::Until;
@@ -28,9 +29,6 @@ use super::source::{Source, contents_of};
 /// The reports of a cluster that archives end at most this long before its loss, in ms. They need about 45 s. The rest is for
 /// an operator who knows only the minute.
 const REPORTS_LAG_MS_MAX: i64 = 180_000;
-
-/// Each node that supports this apply version writes reports.
-const REPORTS_VERSION: u16 = 3;
 
 /// How far a restored partition lacks nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -105,7 +103,9 @@ impl Source {
         lost_at: Option<TimestampMs>,
         now: TimestampMs,
     ) -> Option<String> {
-        let reported = groups.iter().filter_map(|group| self.coverage.get(group)?.archived).min();
+        let reported = groups.iter().filter_map(|group| self.coverage.get(group)?.archived);
+        // During an upgrade, a leader of the older release may have archived a group without a report.
+        let reported = if self.do_all_nodes_report() { reported.min() } else { reported.max() };
         let end = reported.or_else(|| self.end_without_reports().filter(|_| !groups.is_empty()))?;
         let last_report = self.coverage.values().filter_map(|known| known.archived).max().unwrap_or(end);
         let (time, name) = match lost_at {
@@ -131,7 +131,11 @@ impl Source {
     fn end_without_reports(&self) -> Option<TimestampMs> {
         let catalogue = self.state.catalogue.as_ref().filter(|_| self.backup.is_none())?;
         let (last, _) = catalogue.events(None, 1);
-        last.first().map(|event| event.time).filter(|_| catalogue.version_known() >= REPORTS_VERSION)
+        last.first().map(|event| event.time).filter(|_| self.do_all_nodes_report())
+    }
+
+    fn do_all_nodes_report(&self) -> bool {
+        self.state.catalogue.as_ref().is_none_or(|catalogue| catalogue.version_known() >= COVERAGE_VERSION)
     }
 
     fn doubt(&self, group: GroupId) -> Option<Doubt> {

@@ -182,6 +182,11 @@ impl<'a> Keyring<'a> {
         if may_be_plain && current.is_none() || seeded!(PlainAfterEnable) {
             return Ok(None);
         }
+        // The mark takes all earlier records for plain. So the first record of a new log waits for it.
+        let is_empty = || self.node.reader(log).is_some_and(|reader| reader.start() == reader.end());
+        if !may_be_plain && marked.is_none() && is_empty() {
+            return Err(KeysError::NotReady { generation });
+        }
         let is_known = |id| catalogue.keys_of(generation).iter().rev().any(|key| key.id == id);
         let mut state = self.state();
         let durable = current.into_iter().chain(marked).find(|key| state.is_durable(generation, *key));

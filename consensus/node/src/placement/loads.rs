@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_state::channels::{ChannelState, PARTITIONS_MAX};
+use tidelog_state::channels::{ALL_PARTITIONS_MAX, ChannelState};
 use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::encode_struct;
@@ -94,7 +94,7 @@ pub(crate) struct LoadReport {
 encode_struct! {
     Disk { stored_bytes, free_bytes, free_bytes_min, is_full }
     LogReport { log, bytes, bytes_per_second }
-    LoadReport { disk, led, damaged, logs: list items(PARTITIONS_MAX) }
+    LoadReport { disk, led, damaged, logs: list items(ALL_PARTITIONS_MAX) }
 }
 
 /// The load of one log. Rates are in bytes per second.

@@ -7,8 +7,10 @@ use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{Incarnation, NodeId, TimestampMs};
 
 use super::*;
+use crate::channels::{CHANNELS_MAX, PARTITIONS_MAX};
 use crate::cluster::events::Cause;
-use crate::command::MetaCommand;
+use crate::cluster::settings::SettingsChange;
+use crate::command::{MetaCommand, items};
 use crate::machine::catalogue::tests::{catalogue, created, creation, opened};
 
 const CREATE: MetaCommand = MetaCommand::ChangeAudit(AuditCommand::Create { uuid: ChannelUuid(0xa0d1) });
@@ -88,6 +90,52 @@ fn a_change_of_many_channels_names_each_of_them() {
     catalogue.apply(by("user:ann", MetaCommand::DeleteChannels(generations)));
     let all = texts(&catalogue).join("\n");
     assert!(names.iter().all(|name| all.matches(&format!("`{name}`")).count() == 1), "{all}");
+}
+
+/// Regression: the record ended with "and 9 more", so long values could hide the keys of a new issuer.
+#[test]
+fn a_change_of_many_cluster_settings_names_each_of_them() {
+    let mut catalogue = catalogue();
+    catalogue.apply(CREATE);
+    let setting = |number| (format!("oidc.issuers.n{number}.issuer"), format!("https://{}", "a".repeat(200)));
+    let values: BTreeMap<String, String> = (0..12).map(setting).collect();
+    catalogue.apply(MetaCommand::ChangeSettings(SettingsChange::BeginTrial { token: 7, revision: 0 }));
+    let set = SettingsChange::Set { token: 7, values: values.clone() };
+    catalogue.apply(by("user:ann", MetaCommand::ChangeSettings(set)));
+
+    let all = texts(&catalogue).join("\n");
+    assert!(values.iter().all(|(key, value)| all.matches(&format!("{key}=`{value}`")).count() == 1), "{all}");
+}
+
+/// Regression: the record had the key of an API.
+#[test]
+fn a_record_leaves_out_the_query_of_a_url() {
+    let mut catalogue = catalogue();
+    catalogue.apply(CREATE);
+    let values = [("oidc.jwks_url".to_owned(), "https://a.example/keys?api_key=sesame".to_owned())].into();
+    catalogue.apply(MetaCommand::ChangeSettings(SettingsChange::BeginTrial { token: 7, revision: 0 }));
+    catalogue.apply(by("user:ann", MetaCommand::ChangeSettings(SettingsChange::Set { token: 7, values })));
+
+    let all = texts(&catalogue).join("\n");
+    assert!(all.contains("oidc.jwks_url=`https://a.example/keys?...`"), "{all}");
+}
+
+/// Regression: the audit log took the place of the 10,000th channel, and a full cluster of an older release got none.
+#[test]
+fn the_audit_log_counts_towards_no_limit() {
+    let new = |number: u32| NewChannel {
+        name: format!("c{number}"),
+        uuid: ChannelUuid(u128::from(number) << 32),
+        ..creation("c", PARTITIONS_MAX / CHANNELS_MAX)
+    };
+    for before_audit_log in [0, CHANNELS_MAX] {
+        let mut catalogue = catalogue();
+        catalogue.apply(MetaCommand::create((1..=before_audit_log).map(new).collect()));
+        assert_eq!(catalogue.apply(CREATE), Outcome::Noted);
+        catalogue.apply(MetaCommand::create((before_audit_log + 1..=CHANNELS_MAX + 1).map(new).collect()));
+
+        assert_eq!(restarted(&catalogue).channels_of_clients().count(), items(CHANNELS_MAX));
+    }
 }
 
 #[test]

@@ -33,6 +33,7 @@ use super::channel::{Channel, ChannelEvent, ChannelState, PARTITIONS_PER_CHANNEL
 use super::command::{ChannelStart, NewChannel};
 use super::ends::{ClosedLogs, Ends, LogEnd};
 use super::settings::Settings;
+use crate::audit::{AUDIT_PARTITIONS, is_audit_log};
 use crate::cluster::{NodeState, Replication};
 use crate::command::items;
 use crate::machine::catalogue::{Catalogue, count};
@@ -43,10 +44,14 @@ use crate::outcome::{Outcome, Refusal};
 pub const REPLICAS_MAX: u32 = 5;
 /// Number of copies if the channel does not set one. With fewer nodes, one copy on each.
 pub const AUTO_COPIES: u32 = 3;
-/// Maximum number of channels in a cluster.
+/// Maximum number of channels in a cluster, besides the audit log.
 pub const CHANNELS_MAX: u32 = 10_000;
-/// Maximum number of partitions in all channels together.
+/// Maximum number of partitions in these channels together.
 pub const PARTITIONS_MAX: u32 = 50_000;
+/// Maximum number of channels with the audit log.
+pub(crate) const ALL_CHANNELS_MAX: u32 = CHANNELS_MAX + 1;
+/// Maximum number of partitions with those of the audit log.
+pub const ALL_PARTITIONS_MAX: u32 = PARTITIONS_MAX + AUDIT_PARTITIONS;
 /// Maximum number of ended generations that are stored individually: the newest ones.
 pub const ENDED_GENERATIONS_MAX: usize = 10_000;
 
@@ -228,6 +233,9 @@ impl Catalogue {
         settings: Settings,
     ) -> Result<(), Refusal> {
         self.check_new(&new)?;
+        if !is_audit_log(generation) {
+            self.check_one_more(new.partitions)?;
+        }
         check_settings(&settings)?;
         check_start(start, new.partitions)?;
         let last_epoch = match start {
@@ -328,16 +336,23 @@ impl Catalogue {
         if !(min..=max).contains(&asked) {
             return Err(Refusal::SegmentBytesOutOfRange { asked, min, max });
         }
-        if count(self.channels.size()) >= CHANNELS_MAX {
+        Ok(())
+    }
+
+    /// Checks that clients may have one more channel with so many `partitions`.
+    fn check_one_more(&self, partitions: u32) -> Result<(), Refusal> {
+        let of_clients = count(self.channels.size()) - u32::from(self.audit_log().is_some());
+        if of_clients >= CHANNELS_MAX {
             return Err(Refusal::TooManyChannels { max: CHANNELS_MAX });
         }
-        self.check_total(new.partitions)
+        self.check_total(partitions)
     }
 
     /// Checks that the cluster may have so many more partitions.
     pub(super) fn check_total(&self, more: u32) -> Result<(), Refusal> {
         let all = self.load.values().fold(0_u32, |sum, logs| sum.saturating_add(*logs));
-        if all.saturating_add(more) > PARTITIONS_MAX {
+        let of_clients = all.saturating_sub(self.audit_log().map_or(0, Channel::partitions));
+        if of_clients.saturating_add(more) > PARTITIONS_MAX {
             return Err(Refusal::TooManyPartitions { asked: more, max: PARTITIONS_MAX });
         }
         Ok(())

@@ -18,7 +18,7 @@ use crate::access::{USERS_MAX, check_acl, check_user, read_acls, write_acls};
 use crate::audit::is_audit_log;
 use crate::channels::settings::Settings;
 use crate::channels::{
-    CHANNELS_MAX, Channel, ChannelState, DEFAULTS_MAX, ENDED_GENERATIONS_MAX, EndedGeneration,
+    ALL_CHANNELS_MAX, Channel, ChannelState, DEFAULTS_MAX, ENDED_GENERATIONS_MAX, EndedGeneration,
     PARTITIONS_PER_CHANNEL_MAX, check_prefix,
 };
 use crate::cluster::events::FAILED_DRILLS_MAX;
@@ -158,7 +158,7 @@ impl Catalogue {
         out.put(&self.epoch_floor).put(&self.origin.unwrap_or(UNBOUND));
         out.set(&self.retired, items(INCARNATIONS_RETIRED_MAX)).map(&self.nodes, items(NODES_MAX));
         out.map(&self.groups, items(GROUPS_MAX));
-        out.each(self.channels.values(), items(CHANNELS_MAX), |out, channel| channel.write(out));
+        out.each(self.channels.values(), items(ALL_CHANNELS_MAX), |out, channel| channel.write(out));
         out.each(self.ended.iter(), ENDED_GENERATIONS_MAX, write_pair);
         out.put(&self.ends).map(&self.users, items(USERS_MAX));
         write_acls(&mut out, &self.acls);
@@ -263,7 +263,7 @@ impl Catalogue {
         catalogue.nodes = from.map("nodes", items(NODES_MAX))?;
         catalogue.groups = from.map("groups", items(GROUPS_MAX))?;
         catalogue.check_placement()?;
-        let channels: Vec<Channel> = from.list("channels", items(CHANNELS_MAX))?;
+        let channels: Vec<Channel> = from.list("channels", items(ALL_CHANNELS_MAX))?;
         if !channels.is_sorted_by(|before, after| before.generation < after.generation) {
             return Err(MalformedField { field: "channels", problem: "not in ascending order" });
         }

@@ -11,7 +11,7 @@ use tidelog_wire::ids::{Generation, GroupId, NodeId, ReplicaId};
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::{GROUPS_MAX, GroupPlacement, NODES_MAX, NodeState, Want};
-use crate::channels::CHANNELS_MAX;
+use crate::channels::ALL_CHANNELS_MAX;
 use crate::command::items;
 use crate::machine::catalogue::Catalogue;
 use crate::outcome::{Outcome, Refusal};
@@ -65,7 +65,7 @@ pub(crate) struct BalanceState {
 
 encode_struct! {
     Balance { paused, copy_bytes_per_second, rebuild_after_ms, without_leaders: set items(NODES_MAX) }
-    BalanceState { settings, leaders, moving: map items(GROUPS_MAX), replicas: map items(CHANNELS_MAX) }
+    BalanceState { settings, leaders, moving: map items(GROUPS_MAX), replicas: map items(ALL_CHANNELS_MAX) }
 }
 
 impl Catalogue {

@@ -220,23 +220,41 @@ impl ClusterSettings {
 
     /// The text of the event for what has changed since `before`.
     pub(crate) fn changes_since(&self, before: &Self) -> Option<String> {
-        let set =
-            differences(&before.set, &self.set).map(|text| format!("changed the cluster settings: {text}"));
-        let shared = || differences(&before.shared_values(), &self.shared_values());
-        set.or_else(|| Some(format!("took cluster settings from the file of this node: {}", shared()?)))
+        let changed = self.differences_to(before);
+        let verb = if self.set == before.set {
+            "took cluster settings from the file of this node"
+        } else {
+            "changed the cluster settings"
+        };
+        (!changed.is_empty()).then(|| format!("{verb}: {}", listed(changed.into_iter())))
+    }
+
+    /// Each key that administrators have changed since `before`, or else each one that a file has changed.
+    pub(crate) fn differences_to(&self, before: &Self) -> Vec<String> {
+        if self.set == before.set {
+            differences(&before.shared_values(), &self.shared_values())
+        } else {
+            differences(&before.set, &self.set)
+        }
     }
 }
 
-/// ``archive.url=`s3://logs`, oidc.issuer unset``
-fn differences(before: &Values, after: &Values) -> Option<String> {
+/// ``archive.url=`s3://logs` `` and `oidc.issuer unset`
+fn differences(before: &Values, after: &Values) -> Vec<String> {
     let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let describe = |key: &String| match after.get(key) {
-        Some(value) => format!("{key}={}", quoted(value)),
+        Some(value) => format!("{key}={}", quoted(&without_query(value))),
         None => format!("{key} unset"),
     };
-    let changed: Vec<String> =
-        keys.into_iter().filter(|key| before.get(*key) != after.get(*key)).map(describe).collect();
-    (!changed.is_empty()).then(|| listed(changed.into_iter()))
+    keys.into_iter().filter(|key| before.get(*key) != after.get(*key)).map(describe).collect()
+}
+
+/// The query of a URL may have a secret, and nobody can delete a record of the audit log.
+fn without_query(value: &str) -> String {
+    match value.split_once('?') {
+        Some((url, _)) if url.contains("://") => format!("{url}?..."),
+        _ => value.to_owned(),
+    }
 }
 
 impl Catalogue {

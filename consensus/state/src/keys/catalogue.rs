@@ -11,7 +11,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 
 use super::command::{KeyChange, KeyRefusal, LogKey};
-use crate::channels::{CHANNELS_MAX, Channel, ENDED_GENERATIONS_MAX};
+use crate::channels::{ALL_CHANNELS_MAX, Channel, ENDED_GENERATIONS_MAX};
 use crate::command::items;
 use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
@@ -63,7 +63,7 @@ impl Field for Keys {
             .put(&self.enabled_at)
             .put(&self.revised_at)
             .put(&*self.masters);
-        out.each(self.channels.iter(), items(CHANNELS_MAX) + 1, |out, (generation, keys)| {
+        out.each(self.channels.iter(), items(ALL_CHANNELS_MAX) + 1, |out, (generation, keys)| {
             out.put(generation).put(keys);
         });
         out.each(self.deleted.iter(), ENDED_GENERATIONS_MAX, |out, (generation, masters)| {
@@ -78,7 +78,7 @@ impl Field for Keys {
             enabled_at: from.get("enabled_at")?,
             revised_at: from.get("revised_at")?,
             masters: Arc::new(from.get("masters")?),
-            channels: from.map("keys", items(CHANNELS_MAX) + 1)?.into_iter().collect(),
+            channels: from.map("keys", items(ALL_CHANNELS_MAX) + 1)?.into_iter().collect(),
             deleted: from.map("deleted", ENDED_GENERATIONS_MAX)?.into_iter().collect(),
         })
     }

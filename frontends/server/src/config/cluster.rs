@@ -121,7 +121,18 @@ impl Configuration {
         let overlaid = Self::with_keys(Some(self), &keys).map_err(of_cluster)?;
         self.check_secrets(&overlaid)?;
         self.check_keys_of_issuers(&overlaid, over)?;
+        if section == Section::Archive {
+            overlaid.check_schedule().map_err(of_cluster)?;
+        }
         Ok(overlaid)
+    }
+
+    /// A file alone may lack the archive of its schedule, because the cluster can have one.
+    fn check_schedule(&self) -> Result<(), ConfigError> {
+        if self.settings.archive_backup_hours == 0 || self.settings.archive_url.is_some() {
+            return Ok(());
+        }
+        self.reject("archive.backup_hours", "`archive.url` is empty, so no backup can be taken", "0")
     }
 
     /// The keys of the file's issuer must not sign the tokens of its successor.
@@ -239,6 +250,18 @@ mod tests {
     fn an_empty_registry_needs_no_password() {
         let over = values(&[("schemas.registry", ""), ("schemas.user", "reader")]);
         assert_eq!(file(&[]).overlaid(Section::Schemas, &over).unwrap().settings.schemas_user, None);
+    }
+
+    /// Regression: the cluster took no backup, and was healthy.
+    #[test]
+    fn a_schedule_needs_an_archive() {
+        let (schedule, archive) = (("archive.backup_hours", "24"), ("archive.url", "s3://logs"));
+        let overlaid = |own: &[_], over: &[_]| file(own).overlaid(Section::Archive, &values(over));
+        overlaid(&[schedule], &[archive]).unwrap();
+        for refused in [overlaid(&[], &[schedule]), overlaid(&[schedule, archive], &[("archive.url", "")])] {
+            let error = refused.unwrap_err().to_string();
+            assert!(error.contains("no backup can be taken"), "{error}");
+        }
     }
 
     /// Regression: the old provider could sign tokens of the new one.

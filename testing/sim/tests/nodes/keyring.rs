@@ -5,7 +5,7 @@ use std::path::Path;
 use tidelog_engine::encryption::{KeyError, key_file};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
-use tidelog_messages::protocol::AccessRequest;
+use tidelog_messages::protocol::{AccessRequest, NewChannel};
 use tidelog_node::keys::KeysError;
 use tidelog_node::runtime::{GivenUp, StartError};
 use tidelog_operations::keys;
@@ -222,6 +222,37 @@ fn a_running_cluster_that_requires_encryption_serves_until_all_members_have_the_
             .await;
         cluster.produce_marked(3).await;
         assert!(cluster.marked().is_empty());
+    });
+}
+
+/// Regression: the first records of the audit log were encrypted, but older than the mark of their log. So `keys status` listed
+/// plain records in a cluster that never had any.
+#[test]
+fn a_new_log_takes_its_first_record_only_after_its_mark() {
+    Cluster::new(1).with_keys().play(async |cluster| {
+        cluster.begin_encrypted().await;
+        let name = "young".to_owned();
+        let new = NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
+        let look = async {
+            loop {
+                cluster.pause(Duration::from_micros(100)).await;
+                let catalogue = cluster.node(0).catalogue();
+                let Some((log, _)) = catalogue.channel("young").and_then(|young| young.logs().next()) else {
+                    continue;
+                };
+                for node in cluster.handles().iter().filter(|node| node.reader(log).is_some()) {
+                    let takes_records = node.keyring().append_key(log).is_ok();
+                    assert!(!takes_records || node.readers().log_key(log).is_some());
+                }
+                if let Some(plain_end) = catalogue.plain_end(log) {
+                    return plain_end;
+                }
+            }
+        };
+        let broker = cluster.broker(0);
+        let (created, plain_end) = tokio::join!(biased; broker.channels().create_channel(new), look);
+        created.unwrap();
+        assert_eq!(plain_end, Offset::ZERO);
     });
 }
 

@@ -160,10 +160,10 @@ fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item =
 }
 
 fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {
-    let partitions = catalogue.channels().map(|channel| u64::from(channel.partitions())).sum();
+    let partitions = catalogue.channels_of_clients().map(|channel| u64::from(channel.partitions())).sum();
     let channels = "Delete channels that nobody needs: `tidelog channel list` shows their sizes and rates.";
     [
-        ("channels", wide(catalogue.channels().count()), CHANNELS_MAX, channels),
+        ("channels", wide(catalogue.channels_of_clients().count()), CHANNELS_MAX, channels),
         ("partitions", partitions, PARTITIONS_MAX, channels),
         ("users", wide(catalogue.users().count()), USERS_MAX, "Remove users with `tidelog user remove`."),
         (

@@ -167,12 +167,19 @@ impl WorkQueues<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
         let place = self.locate_current(group, log).await?;
-        let copies = copies
+        let copies: BTreeMap<_, _> = copies
             .into_iter()
             .filter(|(from, _)| is_deleted(&catalogue, *from))
             .filter_map(|(from, (copy, end))| Some((from, (copy, catalogue.first_offset(copy)?..end))))
             .collect();
+        let has_copies = !copies.is_empty();
         self.ask(place, |to| Job::Relink(copies, to)).await?;
+        if has_copies {
+            let of = format!("share group {} in {}", quoted(group), handle.describe_log(log));
+            self.context
+                .record_event(EventKind::Group, format!("linked restored dead letters to {of}"))
+                .await?;
+        }
         let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
         let intact_from = handle.log_start(log).unwrap_or_default().max(compacted_to);
         let is_lost =

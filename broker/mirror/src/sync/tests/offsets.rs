@@ -54,8 +54,7 @@ impl Fixture {
         self.change(MirrorChange::Pause { paused: true }).await;
         loop {
             let job = MirrorJob { run, work: MirrorWork::VerifyRest };
-            let progress = Box::pin(crate::jobs::answer(&self.mirrors, NAME.to_owned(), job)).await;
-            if let JobProgress::Checks(checks) = progress.unwrap() {
+            if let JobProgress::Checks(checks) = self.job(job).await {
                 return format!("{:?} {:?}", checks[2].outcome, checks[2].messages);
             }
         }

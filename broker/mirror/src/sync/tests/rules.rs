@@ -177,9 +177,7 @@ impl Fixture {
     pub(super) async fn verified(&self, subject: &str, run: u64) -> MirrorCheck {
         loop {
             let job = MirrorJob { run, work: MirrorWork::VerifyRest };
-            if let JobProgress::Checks(all) =
-                Box::pin(crate::jobs::answer(&self.mirrors, NAME.to_owned(), job)).await.unwrap()
-            {
+            if let JobProgress::Checks(all) = self.job(job).await {
                 return all.into_iter().find(|check| check.subject == subject).unwrap();
             }
         }

@@ -5,7 +5,7 @@
 //!   at that time.
 //! - **As a witness** it expects a report from the leader of each group, but only after [`PATIENCE_MS`] in which it has had a
 //!   majority, the time of the cluster and the store without a break. So a restart or an outage that stops all nodes makes no
-//!   group overdue.
+//!   group overdue, unless no leader has ever reported it.
 //!
 //! A node continues its stored report after a restart, so a group stays overdue until a leader archives it. A node that leaves
 //! its archive makes all groups overdue there.
@@ -61,6 +61,8 @@ struct Tracker {
     stored_at: Option<TimestampMs>,
     /// Since when this node has known each group in use, without a break.
     watched_since: BTreeMap<GroupId, TimestampMs>,
+    /// The same, also across breaks.
+    known_since: BTreeMap<GroupId, TimestampMs>,
     /// The applied indexes of each led group with their times, the oldest first.
     waiting: BTreeMap<GroupId, VecDeque<(RaftIndex, TimestampMs)>>,
 }
@@ -93,8 +95,13 @@ impl Tracker {
         let passed = self.stored_at.map(|last| now.get().saturating_sub(last.get()));
         let is_unbroken = passed.is_some_and(|passed| (0..=BREAK_MS).contains(&passed));
         self.watched_since.retain(|group, _| is_unbroken && groups.contains(group));
+        self.known_since.retain(|group, _| groups.contains(group));
         let expected = TimestampMs(now.get().saturating_sub(PATIENCE_MS));
         for group in groups {
+            if *self.known_since.entry(*group).or_insert(now) <= expected {
+                // Any report fulfils this. Without one, a restore could not tell when the archive of the group ends.
+                self.report.entry(*group).or_default().expected.get_or_insert(TimestampMs(0));
+            }
             if *self.watched_since.entry(*group).or_insert(now) <= expected {
                 self.report.entry(*group).or_default().expected = Some(expected);
             }
@@ -228,6 +235,20 @@ mod tests {
         assert_eq!(current(40, 9, 9), Some(at(40)));
         assert_eq!(current(50, 9, 9), Some(at(50)), "an idle group");
         assert_eq!(current(60, 10, 9), Some(at(50)));
+    }
+
+    /// Regression: all nodes lost the store before the first report about a new group. One of them reached it again shortly
+    /// before the loss of the cluster, and a restore was "verified" without the records of that group.
+    #[test]
+    fn a_group_without_any_report_is_overdue_after_an_outage() {
+        let mut tracker = Tracker::default();
+        for seconds in [1000, 2000] {
+            tracker.watch(&[GROUP].into(), at(seconds));
+        }
+        let mut known = tracker.report[&GROUP];
+        assert!(known.is_overdue());
+        known.merge(GroupCoverage { archived: Some(at(990)), ..GroupCoverage::default() });
+        assert!(!known.is_overdue());
     }
 
     #[test]

@@ -70,25 +70,25 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Texts that name the created or deleted channels for which `text` has no space.
+    /// Texts that name the channels or settings for which `text` has no space.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands have one channel at most")]
     fn unnamed(&self, command: &MetaCommand, text: &str) -> Vec<String> {
-        let is_live =
-            |catalogue: &Catalogue, name: &str| catalogue.channel(name).is_some_and(Channel::is_live);
-        let (verb, names): (_, BTreeSet<&str>) = match command {
+        let (verb, items) = match command {
             MetaCommand::CreateChannels { channels, .. } => {
-                ("created", channels.iter().map(|new| new.name.as_str()).collect())
+                ("created", self.begun_or_ended(channels.iter().map(|new| new.name.as_str())))
             }
-            MetaCommand::DeleteChannels(generations) => (
-                "deleted",
-                generations.iter().filter_map(|generation| self.before.name_of(*generation)).collect(),
-            ),
+            MetaCommand::DeleteChannels(generations) => {
+                let names = generations.iter().filter_map(|generation| self.before.name_of(*generation));
+                ("deleted", self.begun_or_ended(names))
+            }
+            MetaCommand::ChangeMirror { name, .. } => ("concerns", self.joined_or_left(name)),
+            MetaCommand::ChangeSettings(_) => {
+                ("changed", self.after.cluster_settings.differences_to(&self.before.cluster_settings))
+            }
             _ => return Vec::new(),
         };
-        let changed =
-            names.into_iter().filter(|name| is_live(self.before, name) != is_live(self.after, name));
         let mut texts: Vec<String> = Vec::new();
-        for name in changed.map(quoted).filter(|name| !text.contains(name)) {
+        for name in items.into_iter().filter(|item| !text.contains(item)) {
             match texts.last_mut().filter(|last| last.len() + ", ".len() + name.len() <= EVENT_TEXT_BYTES_MAX)
             {
                 Some(last) => last.extend([", ", &name]),
@@ -96,6 +96,23 @@ impl Change<'_> {
             }
         }
         texts
+    }
+
+    /// The quoted `names` that only one of the catalogues has as a live channel.
+    fn begun_or_ended<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<String> {
+        let is_live =
+            |catalogue: &Catalogue, name: &str| catalogue.channel(name).is_some_and(Channel::is_live);
+        let changed: BTreeSet<&str> =
+            names.filter(|name| is_live(self.before, name) != is_live(self.after, name)).collect();
+        changed.into_iter().map(quoted).collect()
+    }
+
+    /// The quoted names of the channels that follow `mirror` in only one of the catalogues.
+    fn joined_or_left(&self, mirror: &str) -> Vec<String> {
+        let following = |catalogue: &Catalogue| -> BTreeSet<String> {
+            catalogue.mirrored(mirror).map(|(channel, _)| quoted(&channel.name)).collect()
+        };
+        following(self.before).symmetric_difference(&following(self.after)).cloned().collect()
     }
 
     fn created(&self, outcome: &Outcome, settings: &Settings, start: &ChannelStart) -> Option<String> {
