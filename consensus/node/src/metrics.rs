@@ -31,6 +31,8 @@ metrics! {
         written_once_bytes: Counter = "tidelog_written_once_bytes_total",
         /// Bytes of frames that waited in a write buffer, so that they shared a write call with others.
         buffered_bytes: Counter = "tidelog_buffered_bytes_total",
+        /// Bytes of batches that readers got from the tail cache, without a read of a file.
+        tail_cache_served_bytes: Counter = "tidelog_tail_cache_served_bytes_total",
         /// Damaged raft entries that this node replaced by copies from other nodes.
         repaired_entries: Counter = "tidelog_raft_entries_repaired_total",
         /// Repairs of records or raft entries that the disk of this node refused to read.
@@ -66,6 +68,10 @@ metrics! {
         unused_channels_deleted: Counter = "tidelog_unused_channels_deleted_total",
         /// Bytes of segments that this node copied into the archive.
         archived_bytes: Counter = "tidelog_archive_bytes_total",
+        /// Downloads from the archive for the reads and lookups of clients.
+        archive_downloads: Counter = "tidelog_archive_downloads_total",
+        /// Bytes of those downloads.
+        archive_downloaded_bytes: Counter = "tidelog_archive_downloaded_bytes_total",
         /// Attempts to archive that failed. They are repeated.
         archive_failures: Counter = "tidelog_archive_failures_total",
         /// Records that this node removed before they were archived, because disks were full.

@@ -216,7 +216,8 @@ impl Machines {
     }
 
     /// Prepares a checkpoint of the group's current state. Returns `None` if nothing was applied
-    /// since the last one, if apply of the group has stopped, or until [`Machines::flush_buffers`] has succeeded.
+    /// since the last one, if apply of the group has stopped or is [within a bundle](Machines::is_within_bundle), or until
+    /// [`Machines::flush_buffers`] has succeeded.
     /// Only one job per group may exist at a time. `last_durable` is the last durable entry in the raft log.
     #[must_use]
     pub fn checkpoint_job(&self, group: GroupId, last_durable: EntryId) -> Option<CheckpointJob> {
@@ -242,7 +243,7 @@ impl Machines {
         let state = self.groups.get(&group).filter(|state| !state.has_stopped)?;
         let (logs, syncs, taken) = match &state.machine {
             Machine::Catalogue => (Vec::new(), Vec::new(), Taken::Catalogue(Arc::clone(&self.catalogue))),
-            Machine::Logs(machine) if machine.has_buffers() => return None,
+            Machine::Logs(machine) if machine.has_buffers() || self.is_within_bundle(group) => return None,
             Machine::Logs(machine) => {
                 let (logs, syncs) = machine.checkpoint();
                 (logs, syncs, Taken::Logs { state: Box::new(machine.state()), cursors: machine.cursors })

@@ -16,6 +16,7 @@
 //!
 //! Not here: the effect of a command ([`crate::machine`]) and its result ([`crate::outcome`]).
 
+mod bundle;
 mod meta;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,8 @@ use crate::mirrors::{Fetched, LogsCommand};
 use crate::queues::QueueCommand;
 use crate::splits::SplitPlan;
 use crate::transactions::{Permit, TransactionCommand};
+pub(crate) use bundle::with_batches;
+pub use bundle::{BUNDLED_APPEND_BYTES_MAX, BUNDLED_APPENDS_MAX, BundledAppend, bundled_appends};
 pub use meta::{Audited, MetaCommand, Proposer};
 
 /// Version of the entry format that this release writes, and the only one it reads.
@@ -54,8 +57,10 @@ const APPEND_IN_TRANSACTION: u8 = 11;
 const QUEUES: u8 = 13;
 /// The number of [`Command::AppendAs`].
 const APPEND_AS: u8 = 14;
+/// The number of [`Command::Bundle`].
+const BUNDLE: u8 = 21;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 7] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16, 19];
+const WITH_BATCH: [u8; 8] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16, 19, BUNDLE];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -152,6 +157,12 @@ encode_enum! {
         } since 2,
         /// Changes the modes of logs, or the facts about their copies. Data groups only.
         20 = Mirrors(command: LogsCommand) since 2,
+        /// Appends one batch to each of several logs, as consecutive entries would. The batches are back to back, and each has
+        /// its own outcome. Data groups only.
+        21 = Bundle {
+            appends: Vec<BundledAppend> as list BUNDLED_APPENDS_MAX,
+            batches: Bytes as elsewhere InData,
+        } since 3,
     }
 }
 
@@ -203,7 +214,8 @@ impl WriteElsewhere for FieldWriter {}
 impl ReadElsewhere for FieldReader<'_> {}
 
 impl Command {
-    /// The batch that this command appends, if any, and its log. A mirror may have several.
+    /// The batch that this command appends, if any, and its log. A mirror may have several. For a bundle, ask its
+    /// [parts](Command::into_parts).
     #[must_use]
     pub const fn batch(&self) -> Option<(LogId, &Bytes)> {
         if let Self::Append { log, batch, .. }
@@ -244,6 +256,7 @@ impl Command {
         | Self::AppendOnce { batch, .. }
         | Self::Copy { batch, .. }
         | Self::Mirror { batches: batch, .. }
+        | Self::Bundle { batches: batch, .. }
         | Self::AppendInTransaction { batch, .. } = self
         {
             return Some(batch);
@@ -274,6 +287,8 @@ fn is_transactional(batch: &[u8]) -> bool {
 /// |  4 |    8 | `generation`  | of the log                                       |
 /// | 12 |    4 | `partition`   | of the log                                       |
 /// | 16 |    8 | `append_time` | the leader's, in ms since 1970                   |
+///
+/// A bundle (kind 21) has its list of appends in the context, and its `data` is their batches.
 ///
 /// The context of every other command ends after four bytes, and `data` has the fields one after the
 /// other. A text is its length (2) and its UTF-8 bytes. A list is its length (4) and its items. An optional
@@ -352,6 +367,9 @@ fn read_command<'a>(
     let Some(mut command) = Command::read_fields(number, fields)? else { return Ok(None) };
     head.end()?;
     body.end()?;
+    if let Command::Bundle { appends, .. } = &command {
+        bundle::check(appends, data)?;
+    }
     let batch = command.batch_mut();
     debug_assert_eq!(has_batch, batch.is_some(), "kind {number}");
     if let Some(batch) = batch {
@@ -372,25 +390,32 @@ pub(crate) fn plain_log(context: &[u8]) -> Option<LogId> {
 }
 
 fn log_of(context: &[u8], kinds: &[u8]) -> Option<LogId> {
+    let (_, mut fields) = kind_of(context).filter(|(kind, _)| kinds.contains(kind))?;
+    fields.get("log").ok()
+}
+
+/// The kind of the command with this context, and the fields behind it.
+fn kind_of(context: &[u8]) -> Option<(u8, FieldReader<'_>)> {
     let mut head = FieldReader::new(context);
     head.only("version", ENTRY_VERSION).ok()?;
     let [kind, 0] = head.get::<[u8; 2]>("kind").ok()? else { return None };
-    head.get("log").ok().filter(|_| kinds.contains(&kind))
+    Some((kind, head))
 }
 
-/// Reads only the append time from the context of a command with a batch.
+/// Reads only the append time from the context of a command with a batch. For a bundle, it is the earliest one.
 #[must_use]
 pub fn append_time(context: &[u8]) -> Option<TimestampMs> {
-    let mut head = FieldReader::new(context);
-    head.only("version", ENTRY_VERSION).ok()?;
-    head.get::<[u8; 2]>("kind").ok().filter(|[kind, _]| WITH_BATCH.contains(kind))?;
-    head.get::<LogId>("log").and_then(|_| head.get("append_time")).ok()
+    if let Some(appends) = bundled_appends(context) {
+        return appends.iter().map(|append| append.append_time).min();
+    }
+    let (_, mut fields) =
+        kind_of(context).filter(|(kind, _)| WITH_BATCH.contains(kind) && *kind != BUNDLE)?;
+    fields.get::<LogId>("log").and_then(|_| fields.get("append_time")).ok()
 }
 
 /// Whether the context is that of [`Command::Queues`], which changes no file.
 pub(crate) fn is_of_queues(context: &[u8]) -> bool {
-    let mut head = FieldReader::new(context);
-    head.only("version", ENTRY_VERSION).is_ok() && head.only("kind", [QUEUES, 0]).is_ok()
+    kind_of(context).is_some_and(|(kind, _)| kind == QUEUES)
 }
 
 /// A limit of a list.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `command`, `apply` | [`LogCommand`], and its effect |
 //! | `appends` | batches are appended |
+//! | `bundles` | one entry appends to many logs |
 //! | `ahead` | frames of large batches are written before their entries are committed |
 //! | `buffers` | small frames wait in memory, and share a write call |
 //! | `marks` | cursors and other positions in a log |
@@ -21,6 +22,7 @@ mod ahead;
 mod appends;
 mod apply;
 mod buffers;
+mod bundles;
 mod closed;
 mod command;
 mod expiry;

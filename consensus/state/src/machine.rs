@@ -433,6 +433,9 @@ impl Machines {
             entry.data.is_empty() && entry.context.is_empty()
                 || command::is_of_queues(&entry.context) && bytes <= QUICK_QUEUE_BYTES
                 || command::plain_log(&entry.context).is_some_and(|log| logs.has_space(log, bytes))
+                || command::bundled_appends(&entry.context).is_some_and(|appends| {
+                    appends.iter().all(|append| logs.has_space(append.log, append.batch_bytes.into()))
+                })
         })
     }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
+use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{
     BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerEpoch, ProducerId,
     RaftIndex, ReplicaId, TimestampMs,
@@ -95,10 +96,34 @@ encode_enum! {
         27 = KeysExpired,
         /// The mirrored log has the batches, and ends here. `trimmed`: the source starts above its previous start.
         28 = Mirrored { end: Offset, chain: Chain, trimmed: bool },
+        /// One outcome for each append of a bundle, in order. No node forwards a bundle, so none sends this outcome.
+        29 = Bundled(outcomes: Vec<Outcome> as elsewhere NotSent),
     }
 }
 
+/// Marks a field that the encoding leaves out. An outcome within an outcome would need a recursive decoder.
+struct NotSent;
+
+trait WriteElsewhere {
+    fn elsewhere(&mut self, _: &[Outcome], _: NotSent) {}
+}
+
+trait ReadElsewhere {
+    fn elsewhere(&mut self, field: &'static str, _: NotSent) -> Result<Vec<Outcome>, MalformedField> {
+        Err(MalformedField { field, problem: "is never sent" })
+    }
+}
+
+impl WriteElsewhere for FieldWriter {}
+impl ReadElsewhere for FieldReader<'_> {}
+
 impl Outcome {
+    /// The outcome of each [part](crate::command::Command::into_parts) of its command.
+    #[must_use]
+    pub fn parts(&self) -> &[Self] {
+        if let Self::Bundled(outcomes) = self { outcomes } else { std::slice::from_ref(self) }
+    }
+
     /// Whether the command may have changed the catalogue, or the work that remains for its intent.
     #[must_use]
     pub const fn changes_intent(&self) -> bool {
@@ -125,6 +150,7 @@ impl Outcome {
             | Self::KeyReserved { .. }
             | Self::KeysExpired
             | Self::Mirrored { .. }
+            | Self::Bundled(_)
             | Self::ProducerMinted(_)
             | Self::Recorded
             | Self::Transactional { .. }

@@ -47,6 +47,9 @@ pub const COVERAGE_VERSION: u16 = 3;
 /// From this version on, the catalogue knows the state of the scheduled backups.
 pub const SCHEDULE_VERSION: u16 = 3;
 
+/// The apply version that introduced bundles of small appends.
+pub const BUNDLES_VERSION: u16 = 3;
+
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
 

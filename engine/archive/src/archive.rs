@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::replica::{CopyCheck, SegmentFile};
 use tidelog_wire::ids::{Chain, ClusterId, LogId, Offset};
-use tidelog_wire::lengths::wide;
+use tidelog_wire::lengths::{narrow, wide};
 
 use crate::digest::Digest;
 use crate::error::ArchiveError;
@@ -200,6 +200,30 @@ impl Archive {
         same("its length", &name, &len, &wide(piece.len()))?;
         same("its SHA-256", &name, digest, &Digest::of(&piece))?;
         Ok(piece)
+    }
+
+    /// The bytes at these `positions` of a segment file. They lie within one piece, and are not empty. Only a whole
+    /// piece is verified with its digest, so the caller must verify a part of one.
+    pub(crate) async fn range(
+        &self,
+        manifest: &Manifest,
+        positions: Range<u64>,
+    ) -> Result<Bytes, ArchiveError> {
+        let piece = manifest.piece_around(positions.start);
+        let number = u32::try_from(piece.start / PIECE_BYTES).unwrap_or(u32::MAX);
+        let within = positions.start - piece.start..positions.end - piece.start;
+        if positions != piece
+            && let Some(digest) = manifest.pieces.get(narrow(number.into()))
+        {
+            let name = self.names.piece(&manifest.segment, number, *digest);
+            match self.objects.get_range(&name, within.clone()).await {
+                Ok(bytes) if wide(bytes.len()) == within.end - within.start => return Ok(bytes),
+                // The object may be too short. The whole piece shows what is wrong.
+                Ok(_) | Err(ObjectError::Rejected { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(self.piece(manifest, number).await?.slice(narrow(within.start)..narrow(within.end)))
     }
 
     /// Checks the copy of a segment against the store. Returns its manifest. Needs the memory of one piece.

@@ -26,6 +26,7 @@
 mod archive;
 mod backup;
 mod checkpoints;
+mod counting;
 mod coverage;
 mod digest;
 mod download;
@@ -58,7 +59,7 @@ pub use names::{
 };
 pub use objects::memory::MemoryObjects;
 pub use objects::{Answer, ObjectError, ObjectInfo, Objects};
-pub use reading::{ArchiveReader, ArchivedRead};
+pub use reading::{ArchiveReader, ArchivedRead, RANGE_BYTES_MIN};
 
 /// Locks `mutex`, also if it is poisoned.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -8,6 +8,8 @@
 //!
 //! Not here: where the objects are (`crate::names`).
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -130,6 +132,12 @@ impl Manifest {
     #[must_use]
     pub fn piece_len(&self, number: u32) -> u64 {
         self.len.saturating_sub(u64::from(number).saturating_mul(PIECE_BYTES)).min(PIECE_BYTES)
+    }
+
+    /// The positions of the piece that contains `position`.
+    pub(crate) fn piece_around(&self, position: u64) -> Range<u64> {
+        let start = position - position % PIECE_BYTES;
+        start..start.saturating_add(PIECE_BYTES).min(self.len)
     }
 
     pub(crate) fn encode(&self) -> Bytes {

@@ -9,10 +9,14 @@
 pub(crate) mod memory;
 
 use std::fmt;
+use std::ops::Range;
 use std::pin::Pin;
 
 use bytes::Bytes;
 use tidelog_wire::codes::Coded;
+use tidelog_wire::lengths::narrow;
+
+use crate::names::PIECE_BYTES;
 
 /// The pending result of an operation.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
@@ -36,6 +40,19 @@ pub trait Objects: fmt::Debug + Send + Sync + 'static {
 
     /// Reads a whole object. Refuses one that is longer than `bytes_max` before it allocates memory.
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes>;
+
+    /// Reads a range of a piece. The range is not empty. If the object ends too early, returns fewer bytes or
+    /// [`ObjectError::Rejected`]. The result does not prove that the object is durable.
+    ///
+    /// The default reads the whole object, so it suits only a store in memory.
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        let object = self.get(name, PIECE_BYTES);
+        Box::pin(async move {
+            let object = object.await?;
+            let end = narrow(range.end).min(object.len());
+            Ok(object.slice(narrow(range.start).min(end)..end))
+        })
+    }
 
     /// All objects whose names begin with `prefix`, sorted by name. The prefix ends with `/`, or is
     /// empty for all objects.

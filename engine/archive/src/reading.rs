@@ -1,14 +1,19 @@
 //! Reads old records directly from the archive.
 //!
-//! 1. Find the segment that contains the offset, in a remembered listing of the log.
-//! 2. Let the engine read the batches from the pieces that are here (`piece_file`). If it needs another
-//!    piece, fetch that and repeat the call. A piece stays in a cache on the local disk.
-//! 3. A reader that continues where its last read ended needs no index, and the next piece is fetched
-//!    ahead.
+//! Many partitions share one cache, which may not have space for a piece of each. So a read downloads ranges of pieces.
 //!
-//! **Nothing unverified is returned.** A fetched piece must have the digest from its manifest. Each read
-//! verifies the checksums of the batches again. If one does not match, the cached pieces are compared with
-//! their digests, and a damaged one is fetched again.
+//! 1. Find the segment that contains the offset, in a remembered listing of the log.
+//! 2. Let the engine read the batches from the bytes that are here (`sparse_file`). If it needs others, download
+//!    them and repeat the call. Downloads stay in a cache on the local disk.
+//! 3. A reader that continues where its last read ended needs no index, and its next range is downloaded ahead.
+//!    `readers` chooses the length of the ranges.
+//!
+//! **Nothing unverified is returned.** A manifest has only the digests of whole pieces. So each read proves its batches:
+//! - The checksums of frame and batch prove that a batch is intact, and was written at this position of this log.
+//! - Its leader epoch proves its history, because one leader writes all records of an epoch, and an unsafe recovery
+//!   raises the epoch. The chain would show another history only at the end of the segment.
+//!
+//! If a proof fails, the read downloads whole pieces, and their digests decide. They replace the cached ranges.
 //!
 //! Not here: which offsets are still on the node's own disk (`tidelog-node`).
 
@@ -16,9 +21,10 @@ mod cache;
 mod fetching;
 mod listings;
 mod no_store;
-mod piece_file;
+mod readers;
+mod sparse_file;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -29,23 +35,26 @@ use futures_util::future::try_join_all;
 use lru::LruCache;
 use tidelog_engine::encryption::{Cipher, NoKeys};
 use tidelog_engine::log::{LogReader, ReadError};
-use tidelog_engine::replica::{FramePlace, SealedFault, SealedIndex, SealedReader};
+use tidelog_engine::replica::{FramePlace, SealedBatches, SealedFault, SealedIndex, SealedReader};
+use tidelog_engine::segment::digest::Digest as FramesDigest;
 use tidelog_engine::storage::{Position, Storage};
-use tidelog_wire::ids::{LogId, Offset, TimestampMs};
-use tidelog_wire::lengths::narrow;
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use crate::archive::Archive;
-use crate::digest::Digest;
 use crate::error::ArchiveError;
 use crate::locked;
 use crate::manifest::Manifest;
-use crate::names::{ArchivedSegment, PIECE_BYTES};
+use crate::names::ArchivedSegment;
 use crate::objects::ObjectError;
-use cache::{Cache, PieceId};
+use cache::Cache;
 use fetching::Fetcher;
 use listings::{Before, Listing, Listings};
 use no_store::NoStore;
-use piece_file::{Piece, PieceFile, missing_piece, number_at};
+pub use readers::RANGE_BYTES_MIN;
+use readers::{Place, Readers};
+use sparse_file::{SparseFile, missing_range};
 
 /// Limit of bytes that one read returns, unless a single batch is longer.
 const READ_BYTES_MAX: usize = 32 << 20;
@@ -53,8 +62,6 @@ const READ_BYTES_MAX: usize = 32 << 20;
 /// Indexes of segments in memory. One has about 100 KiB per 256 MiB of records.
 const INDEXES_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 
-/// Sequential readers whose positions are remembered.
-const PLACES_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// Manifests that are read at the same time.
 const MANIFESTS_AT_ONCE: usize = 16;
 
@@ -74,12 +81,16 @@ struct Shared {
     cache: Arc<Cache>,
     fetcher: Fetcher,
     listings: Arc<Listings>,
-    indexes: Remembered<ArchivedSegment, Arc<SealedIndex>>,
-    /// Where sequential readers continue.
-    places: Remembered<(ArchivedSegment, Offset), Position>,
+    indexes: Arc<Mutex<LruCache<ArchivedSegment, KnownIndex>>>,
+    readers: Arc<Mutex<Readers>>,
 }
 
-type Remembered<K, V> = Arc<Mutex<LruCache<K, V>>>;
+/// The index of a segment. It does not fit a compacted copy, which has other `frames`.
+#[derive(Clone, Debug)]
+struct KnownIndex {
+    frames: Option<FramesDigest>,
+    index: Arc<SealedIndex>,
+}
 
 /// Batches from the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,18 +104,39 @@ pub struct ArchivedRead {
 
 /// A segment that is being read.
 struct Opened {
-    segment: ArchivedSegment,
     manifest: Arc<Manifest>,
     reader: SealedReader,
-    file: PieceFile,
+    file: SparseFile,
+    /// Length of a download, unless the engine needs more.
+    range_bytes: u64,
+    range_bytes_min: u64,
+}
+
+impl Opened {
+    /// The positions to download if the engine needs those in `missing`.
+    fn widened(&self, missing: &Range<u64>) -> Range<u64> {
+        // A search repeats its walk after each download. Growing downloads keep a long one to few rounds.
+        let bytes = self.range_bytes.max(self.file.downloaded_bytes() / 2);
+        // So one request gets a small segment, or the footer together with a short index.
+        let tail = self.manifest.len.saturating_sub(self.range_bytes_min);
+        missing.start.min(tail)..missing.end.max(missing.start.saturating_add(bytes))
+    }
+}
+
+/// Whether a batch has the leader epoch that the log has at its offset, or that of the last record of its segment.
+fn has_epoch_of_log(batch: &[u8], manifest: &Manifest, before: Option<&Before>) -> bool {
+    let Ok(header) = BatchHeader::parse(batch) else { return false };
+    let epoch = LeaderEpoch(header.leader_epoch);
+    let offset = Offset(header.base_offset.cast_unsigned());
+    epoch == manifest.last_epoch || before.is_some_and(|before| before.log.epoch_at(offset) == Some(epoch))
 }
 
 impl ArchiveReader {
     /// Reads from `archive`, and keeps up to `cache_bytes_max` in the directory `cache_dir`. Creates the
     /// directory, and removes what an earlier run left there. Nothing else may use it.
     ///
-    /// Each reader that reads its log in order needs about 16 MiB of the cache. With less, the same pieces
-    /// are fetched again and again.
+    /// Logs that are read in order share the cache. The more there are, the shorter are the downloads. Below 64 KiB for
+    /// each of them, nothing is downloaded ahead, and bytes may be downloaded again.
     ///
     /// # Errors
     /// [`ArchiveError::Disk`]: the directory cannot be created or emptied.
@@ -118,7 +150,7 @@ impl ArchiveReader {
     }
 
     /// As [`ArchiveReader::new`], after `predecessors` other readers of this process have used the directory. Their last
-    /// reads may still run. They get no file of this reader, which may have another piece.
+    /// reads may still run. They get no file of this reader, which may have other bytes.
     ///
     /// # Errors
     /// [`ArchiveError::Disk`]: the directory cannot be created or emptied.
@@ -132,9 +164,17 @@ impl ArchiveReader {
         let cache = Arc::new(Cache::open(storage, cache_dir, cache_bytes_max, predecessors)?);
         let fetcher = Fetcher::new(archive.clone(), Arc::clone(&cache));
         let indexes = Arc::new(Mutex::new(LruCache::new(INDEXES_MAX)));
-        let (places, listings) = (Arc::new(Mutex::new(LruCache::new(PLACES_MAX))), Arc::default());
-        let shared = Arc::new(Shared { archive, cache, fetcher, listings, indexes, places });
+        let listings = Arc::default();
+        let readers = Arc::default();
+        let shared = Arc::new(Shared { archive, cache, fetcher, listings, indexes, readers });
         Ok(Self { shared, before: None })
+    }
+
+    /// Replaces [`RANGE_BYTES_MIN`], also for all clones. With less, a test reads its small segments in several ranges.
+    #[must_use]
+    pub fn with_range_bytes_min(self, bytes: u64) -> Self {
+        locked(&self.shared.readers).range_bytes_min = bytes.clamp(1, RANGE_BYTES_MIN);
+        self
     }
 
     /// A reader of only those archived records that lead to the first record of `log`, which is on this
@@ -152,7 +192,7 @@ impl ArchiveReader {
     /// The same reader without the store. A call that needs the store fails at once with [`ObjectError::Unavailable`].
     #[must_use]
     pub fn cache_only(&self) -> Self {
-        let Shared { archive, cache, fetcher, listings, indexes, places } = &*self.shared;
+        let Shared { archive, cache, fetcher, listings, indexes, readers } = &*self.shared;
         let archive = Archive::new(Arc::new(NoStore), archive.id());
         let shared = Shared {
             fetcher: fetcher.with_archive(archive.clone()),
@@ -160,7 +200,7 @@ impl ArchiveReader {
             cache: Arc::clone(cache),
             listings: Arc::clone(listings),
             indexes: Arc::clone(indexes),
-            places: Arc::clone(places),
+            readers: Arc::clone(readers),
         };
         Self { shared: Arc::new(shared), before: self.before.clone() }
     }
@@ -179,7 +219,7 @@ impl ArchiveReader {
     }
 
     /// Reads whole batches, starting with the one that contains `from`. Returns up to about `bytes_max`
-    /// (at most 32 MiB), but at least one batch. May return less at the end of a piece or a segment. At
+    /// (at most 32 MiB), but at least one batch. May return less at the end of a download or a segment. At
     /// the end of the archived records it returns none. May block on local files.
     ///
     /// # Errors
@@ -207,7 +247,6 @@ impl ArchiveReader {
         place: &mut Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
-        self.shared.fetcher.advance();
         loop {
             let at = *place;
             let read = match self.shared.read(log, self.before.as_ref(), at, bytes_max).await {
@@ -243,106 +282,113 @@ impl Shared {
             }
             return Err(listing.lacks(log, before, from));
         };
-        let mut opened = self.open(segment).await?;
-        let known = locked(&self.places).get(&(*segment, from)).copied();
-        let is_sequential = known.is_some() || from == segment.base;
-        let place = match known {
-            Some(position) => FramePlace { offset: from, position },
+        let known = locked(&self.readers).place(log, from);
+        let read_bytes = known.map_or(0, |known| known.read_bytes);
+        let share = locked(&self.readers).range_bytes(self.cache.capacity(), read_bytes);
+        let mut opened = self.open(segment, share).await?;
+        let frames = opened.manifest.frames;
+        let place = match known.filter(|known| known.segment == *segment && known.frames == frames) {
+            Some(known) => FramePlace { offset: from, position: known.position },
             None if from == segment.base => opened.reader.first(),
-            None => {
-                let index = self.index(&mut opened).await?;
-                self.complete(&mut opened, |reader, file| reader.place_of(file, &index, from)).await?
-            }
+            None => self.place_of(&mut opened, from).await?,
         };
-        let number = number_at(place.position.get());
-        if is_sequential {
-            let next = PieceId { segment: *segment, number: number.saturating_add(1) };
-            let after = after.map(|after| PieceId { segment: *after, number: 0 });
-            if let Some(next) = Some(next).filter(|next| opened.manifest.piece_len(next.number) > 0).or(after)
-            {
-                self.fetcher.ahead(next);
-            }
+        let read = self.batches(&mut opened, before, place, bytes_max.min(READ_BYTES_MAX)).await?;
+
+        let is_at_end = read.next.offset >= segment.end;
+        let passed = if is_at_end { opened.manifest.len } else { read.next.position.get() };
+        self.cache.mark_passed(segment, place.position.get()..passed);
+        let is_sequential = known.is_some() || from == segment.base;
+        let continues = is_sequential && (!is_at_end || after.is_some());
+        let here = Place { segment: *segment, frames, position: place.position, read_bytes };
+        let read_bytes = read_bytes.saturating_add(passed.saturating_sub(place.position.get()));
+        let next = Place { position: read.next.position, read_bytes, ..here };
+        locked(&self.readers).note_read((place.offset, here), (read.next.offset, next), continues);
+        if let Some(bytes) = share.filter(|_| continues) {
+            self.fetcher.read_ahead(&opened.manifest, passed, after, bytes);
         }
-        let until = Position(u64::from(number).saturating_add(1).saturating_mul(PIECE_BYTES));
-        let bytes_max = bytes_max.min(READ_BYTES_MAX);
-        let read =
-            self.complete(&mut opened, |reader, file| reader.read(file, place, bytes_max, until)).await?;
-        locked(&self.places).pop(&(*segment, from));
-        locked(&self.places).put((*segment, read.next.offset), read.next.position);
         Ok(ArchivedRead { batches: read.batches, next: read.next.offset })
     }
 
-    async fn open(&self, segment: &ArchivedSegment) -> Result<Opened, ArchiveError> {
+    /// Without a `share` of the cache, the downloads are as short as possible.
+    async fn open(&self, segment: &ArchivedSegment, share: Option<u64>) -> Result<Opened, ArchiveError> {
+        self.fetcher.advance();
         let manifest = self.fetcher.manifest(segment).await?;
         let reader = SealedReader::new(self.archive.cluster(), &manifest.file());
-        let file = PieceFile { len: manifest.len, pieces: BTreeMap::new() };
-        Ok(Opened { segment: *segment, manifest, reader, file })
+        let file = SparseFile::new(Arc::clone(&manifest), Arc::clone(&self.cache));
+        let range_bytes_min = locked(&self.readers).range_bytes_min;
+        Ok(Opened { manifest, reader, file, range_bytes: share.unwrap_or(range_bytes_min), range_bytes_min })
     }
 
     async fn index(&self, opened: &mut Opened) -> Result<Arc<SealedIndex>, ArchiveError> {
-        let known = locked(&self.indexes).get(&opened.segment).cloned();
-        if let Some(index) = known {
-            return Ok(index);
+        let (segment, frames) = (opened.manifest.segment, opened.manifest.frames);
+        let known = locked(&self.indexes).get(&segment).cloned();
+        if let Some(known) = known.filter(|known| known.frames == frames) {
+            return Ok(known.index);
         }
         let index = Arc::new(self.complete(opened, |reader, file| reader.index(file)).await?);
-        locked(&self.indexes).put(opened.segment, Arc::clone(&index));
+        locked(&self.indexes).put(segment, KnownIndex { frames, index: Arc::clone(&index) });
         Ok(index)
     }
 
-    /// Calls the engine until it has all pieces that it needs. Each round adds a piece, so their number
+    async fn place_of(&self, opened: &mut Opened, offset: Offset) -> Result<FramePlace, ArchiveError> {
+        let index = self.index(opened).await?;
+        self.complete(opened, |reader, file| reader.place_of(file, &index, offset)).await
+    }
+
+    /// Reads batches from `place` on, and proves their history. Downloads only if the first batch is not here.
+    async fn batches(
+        &self,
+        opened: &mut Opened,
+        before: Option<&Before>,
+        place: FramePlace,
+        bytes_max: usize,
+    ) -> Result<SealedBatches, ArchiveError> {
+        let wanted = place.position.get()..place.position.get().saturating_add(wide(bytes_max));
+        let read = |reader: &SealedReader, file: &SparseFile| {
+            reader.read(file, place, bytes_max, Position(file.present_until(&wanted)))
+        };
+        let found = self.complete(opened, &read).await?;
+        let is_proven = |batch: &Bytes| has_epoch_of_log(batch, &opened.manifest, before);
+        if !opened.file.has_read_parts() || found.batches.iter().all(is_proven) {
+            return Ok(found);
+        }
+        opened.file.require_digests();
+        self.complete(opened, &read).await
+    }
+
+    /// Calls the engine until it has all bytes that it needs. Each round adds bytes that the file keeps, so its length
     /// limits the rounds.
     async fn complete<T>(
         &self,
         opened: &mut Opened,
-        read: impl Fn(&SealedReader, &PieceFile) -> std::io::Result<Result<T, SealedFault>> + Send,
+        read: impl Fn(&SealedReader, &SparseFile) -> std::io::Result<Result<T, SealedFault>> + Send,
     ) -> Result<T, ArchiveError> {
+        let segment = opened.manifest.segment;
         loop {
-            let number = match read(&opened.reader, &opened.file) {
+            let missing = match read(&opened.reader, &opened.file) {
                 Ok(Ok(read)) => return Ok(read),
-                Ok(Err(fault)) => {
-                    if self.discard_damaged(opened) {
-                        continue;
-                    }
-                    let object = self.archive.names.manifest(&opened.segment);
+                Ok(Err(fault)) if opened.file.requires_digests() => {
+                    let object = self.archive.names.manifest(&segment);
                     return Err(ArchiveError::Unsound { object, fault });
                 }
-                Err(error) => match missing_piece(&error) {
-                    Some(number) => number,
-                    // The disk cannot read a cached piece.
-                    None if self.discard_damaged(opened) => continue,
-                    None => {
-                        let (path, action) = (self.cache.dir().to_path_buf(), "read");
-                        return Err(ArchiveError::Disk { path, action, source: Arc::new(error) });
-                    }
-                },
+                Ok(Err(fault)) => {
+                    tracing::warn!(log = %segment.log, base = %segment.base, %fault, "archived bytes are damaged; downloading whole pieces");
+                    opened.file.require_digests();
+                    continue;
+                }
+                Err(error) => missing_range(&error).ok_or_else(|| ArchiveError::Disk {
+                    path: self.cache.dir().to_path_buf(),
+                    action: "read",
+                    source: Arc::new(error),
+                })?,
             };
-            let id = PieceId { segment: opened.segment, number };
-            let piece = match self.cache.get(&id) {
-                Some(file) => Piece::Cached(file),
-                None => Piece::Memory(self.fetcher.piece(id).await?),
+            let download = if opened.file.requires_digests() {
+                self.fetcher.piece(&opened.manifest, missing.start).await?
+            } else {
+                self.fetcher.range(&opened.manifest, missing.start, opened.widened(&missing)).await?
             };
-            opened.file.pieces.insert(number, piece);
+            opened.file.add(download);
         }
-    }
-
-    /// Removes cached pieces that do not have their digest any more. Returns whether there were any. They
-    /// are then fetched again, and not read from the disk.
-    fn discard_damaged(&self, opened: &mut Opened) -> bool {
-        let before = opened.file.pieces.len();
-        let manifest = &opened.manifest;
-        opened.file.pieces.retain(|number, piece| {
-            let Piece::Cached(file) = piece else { return true };
-            let digest = usize::try_from(*number).ok().and_then(|place| manifest.pieces.get(place));
-            let bytes = file.read(Position::ZERO, narrow(manifest.piece_len(*number)));
-            let is_intact = bytes.is_ok_and(|bytes| Some(&Digest::of(&bytes)) == digest);
-            if !is_intact {
-                let segment = &opened.segment;
-                tracing::warn!(log = %segment.log, base = %segment.base, number, "a cached piece is damaged; fetching it again");
-                self.cache.remove(&PieceId { segment: *segment, number: *number });
-            }
-            is_intact
-        });
-        opened.file.pieces.len() < before
     }
 
     fn forget(&self, log: LogId, offset: Offset) {
@@ -354,8 +400,9 @@ impl Shared {
 
 // Finds archived records by the timestamps that producers gave to them.
 //
-// A manifest contains the largest timestamp of its segment. So only the segment with the result is read.
-// The manifests of a log are read once, several at a time.
+// A manifest contains the largest timestamp of its segment. So only the segment with the result is read,
+// and of that only the index and the frames behind one of its entries. The manifests of a log are read once,
+// several at a time.
 //
 // That timestamp is only an upper limit: its record may lie before the log start, and the header of a batch
 // may state a time that no record has. So each result comes from the records, as on a node.
@@ -445,7 +492,7 @@ struct Search<'a> {
     listing: &'a Listing,
     segments: &'a [ArchivedSegment],
     start: Offset,
-    cipher: &'a dyn Cipher,
+    before: Option<&'a Before>,
 }
 
 impl Shared {
@@ -462,8 +509,7 @@ impl Shared {
         let behind =
             listing.segments.partition_point(|segment| segment.base < missing.unwrap_or(offsets.end));
         let segments = listing.segments.get(first..behind).unwrap_or_default();
-        let cipher = before.map_or::<&dyn Cipher, _>(&NoKeys, |before| before.log.cipher());
-        let search = Search { shared: self, listing: &listing, segments, start: offsets.start, cipher };
+        let search = Search { shared: self, listing: &listing, segments, start: offsets.start, before };
         let found = match (time, missing) {
             (Some(time), _) => search.at(time).await?,
             (None, None) => search.newest().await?,
@@ -484,19 +530,28 @@ impl Search<'_> {
                 if limit < time {
                     continue;
                 }
-                let mut opened = self.shared.open(segment).await?;
-                let index = self.shared.index(&mut opened).await?;
-                let search = self.shared.complete(&mut opened, |reader, file| {
-                    reader.offset_at_time(file, &index, self.start, time, self.cipher)
-                });
-                if let Some(found) =
-                    search.await?.map_err(|(offset, source)| ArchiveError::Key { offset, source })?
-                {
+                if let Some(found) = self.in_segment(segment, time).await? {
                     return Ok(Some(found));
                 }
             }
         }
         Ok(None)
+    }
+
+    async fn in_segment(&self, segment: &ArchivedSegment, time: TimestampMs) -> SearchResult {
+        let cipher = self.before.map_or::<&dyn Cipher, _>(&NoKeys, |before| before.log.cipher());
+        let mut opened = self.shared.open(segment, None).await?;
+        let index = self.shared.index(&mut opened).await?;
+        let search = self.shared.complete(&mut opened, |reader, file| {
+            reader.offset_at_time(file, &index, self.start, time, cipher)
+        });
+        let found = search.await?.map_err(|(offset, source)| ArchiveError::Key { offset, source })?;
+        if let Some((offset, _)) = found {
+            // Proves the history of the record.
+            let place = self.shared.place_of(&mut opened, offset).await?;
+            self.shared.batches(&mut opened, self.before, place, 1).await?;
+        }
+        Ok(found)
     }
 
     /// The first record with the largest time. Usually it has the largest limit of all segments. Otherwise its

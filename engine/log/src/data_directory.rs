@@ -29,6 +29,7 @@ use crate::directory::retention::FileRetention;
 use crate::directory::start_check::take_identity;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex};
+use crate::log::reading::tail_cache::TailCache;
 use crate::log::sessions::LogSessions;
 use crate::report::file::ReportFile;
 use crate::report::progress::{OpenProgress, Progress, Tally};
@@ -73,6 +74,9 @@ pub struct Options {
     /// Bytes of the disk reserve; 0 for none. On a full disk the engine frees the reserve, so that
     /// trims and recovery still work.
     pub reserve_bytes: u64,
+    /// Most bytes of new batches that readers share: see [`LogReader::read_cached`](crate::log::LogReader::read_cached).
+    /// 0, the default, keeps none.
+    pub tail_cache_bytes: usize,
     /// The limit on the size of quarantined files.
     pub quarantine: quarantine::Limits,
     /// Measures how long recovery takes, and dates quarantined files and the records of a
@@ -94,6 +98,7 @@ impl Options {
             open_files_max: OPEN_FILES_DEFAULT,
             writer_files_max: usize::MAX,
             reserve_bytes: RESERVE_BYTES_DEFAULT,
+            tail_cache_bytes: 0,
             quarantine: quarantine::Limits::default(),
             clock: None,
             open_threads: OPEN_THREADS_DEFAULT,
@@ -228,6 +233,7 @@ impl DataDirectory {
             open_files,
             writer_files,
             buffers: Arc::default(),
+            tail_cache: TailCache::new(options.tail_cache_bytes),
             quarantine,
             opened_at: options.now,
             retention: FileRetention::default(),

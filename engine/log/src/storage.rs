@@ -195,11 +195,6 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
         self.read_at(position, &mut bytes)?;
         Ok(bytes)
     }
-    /// As [`File::read`], if the file is open only for reading and the page cache has all the bytes. Does not wait for the disk.
-    /// `None` also stands for each error.
-    fn read_cached(&self, _position: Position, _len: usize) -> Option<Vec<u8>> {
-        None
-    }
     /// Writes all `parts` in order from `position` on, with as few system calls as possible.
     /// Extends the file if needed. After an error any part may have been written.
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()>;

@@ -186,6 +186,8 @@ impl BatchHeader {
     ///
     /// # Errors
     /// [`BatchError::Truncated`], [`BatchError::Magic`].
+    // A fetch asks each batch for one or two fields. Inlined, it reads only those.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some(head) = bytes.first_chunk() else {
             return Err(BatchError::Truncated { found: bytes.len(), expected: HEADER_BYTES });
@@ -198,6 +200,7 @@ impl BatchHeader {
     }
 
     /// Reads the header field by field, without any check.
+    #[inline]
     #[must_use]
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Self {
         let mut at = bytes.as_slice();

@@ -169,6 +169,8 @@ counted! {
     StartGenesis "start.genesis" "A replica of a new group started with its first checkpoint.",
     StartEmpty "start.log_empty" "A replica started without entries.",
     Buffered "segments.buffered" "A node kept frames in a write buffer.",
+    TailCached "segments.tail_cached" "A reader got batches from the tail cache.",
+    Bundled "raft_log.bundled" "One entry had the batches of several logs.",
     WrittenOnce "raft_log.written_once" "A node wrote batches only into segments.",
     StartWithReferences "recovery.references" "A replica started with a raft log that refers to segments.",
     RecoveryKept "recovery.frames_kept" "A start kept frames above the checkpoint.",

@@ -268,6 +268,8 @@ fn archive(store: &Arc<Store>, settings: &Settings) -> ArchiveConfig {
         bytes_per_second: None,
         pause: Duration::from_millis(300),
         cache_bytes: settings.archive_cache_bytes,
+        // So a segment of a few KiB has several ranges.
+        range_bytes_min: 256,
         drill_every: Some(Duration::from_micros(settings.drill_micros)),
         when_disk_full: WhenDiskFull::Refuse,
         backup_schedule: settings.backups.schedule,
@@ -479,6 +481,8 @@ impl SimNode {
                 interval: Duration::from_micros(settings.checkpoint_micros),
             },
             write_buffers: WriteBuffers { logs_max: settings.write_buffers, entries_per_second_min: 0 },
+            // A quarter of the processes evicts batches that their readers still need.
+            tail_cache_bytes: if self.sessions % 4 == 2 { 16 << 10 } else { 1 << 20 },
             // Replicas must agree, whether they have a pool or not.
             apply: ParallelApply { threads: 1 + usize::from(self.id.get().is_multiple_of(2)), bytes_min: 0 },
             producer_expiry_delay: Duration::from_micros(settings.expiry_micros),

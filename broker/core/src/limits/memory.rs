@@ -176,6 +176,7 @@ impl MemoryLimit {
                 logs_max: self.scaled(full.write_buffers.logs_max, 32),
                 ..full.write_buffers
             },
+            tail_cache_bytes: self.scaled(full.tail_cache_bytes, 4 * MIB),
             compaction_keys_max: self.scaled(full.compaction_keys_max, 225_000),
             ..full
         }

@@ -127,10 +127,14 @@ impl Records<'_> {
                 Ok(read) => {
                     let found = left.min(read.batches.iter().map(Bytes::len).sum());
                     let left = reserve(gathering.bytes + found).saturating_sub(gathering.bytes).min(left);
-                    let (bytes, _) = part.take(read.batches, read.next, left, gathering.bytes == 0);
+                    let (bytes, fits) = part.take(read.batches, read.next, left, gathering.bytes == 0);
                     gathering.bytes += bytes;
                     // These offsets have no records any more. The next ones may be on this node.
                     gathering.full &= gathering.bytes > 0 || part.next == from;
+                    // Each further log could download a batch that does not fit either.
+                    if !fits {
+                        break;
+                    }
                 }
                 // The client gets the other records, and the next fetch reports the error.
                 Err(_) if gathering.bytes > 0 => break,

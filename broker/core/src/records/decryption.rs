@@ -56,6 +56,23 @@ pub(super) fn decrypt(
     Ok(ReadBatches { batches, next: read.next })
 }
 
+/// As [`decrypt`], for batches that other readers share. Copies them only if one is encrypted.
+pub(super) fn decrypt_copies(
+    log: LogId,
+    keys: impl FnOnce() -> ChannelKeys,
+    read: ReadBatches,
+) -> Result<ReadBatches, ReadError> {
+    if encrypted_bytes(&read) == 0 {
+        return Ok(read);
+    }
+    let batches = read.batches.iter().map(|batch| BytesMut::from(&**batch)).collect();
+    decrypt(log, keys, ReadBatches { batches, next: read.next })
+}
+
+pub(super) fn encrypted_bytes(read: &ReadBatches) -> usize {
+    read.batches.iter().filter(|batch| is_encrypted(batch)).map(Bytes::len).sum()
+}
+
 impl Records<'_> {
     /// The same reader, able to search encrypted batches by time.
     pub(super) fn with_keys(self, reader: LogReader) -> Result<LogReader, BrokerError> {

@@ -6,7 +6,7 @@
 //!   error of one log ends the wait.
 //! - The logs are read in the order of the request. The caller changes that order from fetch to
 //!   fetch, so that no log starves behind a busy one.
-//! - The caller's thread never waits for the disk. It reads only a few new batches that the page cache has.
+//! - The caller's thread never waits for the disk. It takes only new batches, from the engine's tail cache.
 //! - A request may name thousands of idle logs. So the permission is checked once for the logs of a
 //!   channel, and the leader once for each group.
 //!
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
@@ -40,7 +40,7 @@ use tokio::sync::Notify;
 
 use super::Records;
 use super::committed::{Hidden, visible_to};
-use super::decryption::decrypt;
+use super::decryption::{decrypt, decrypt_copies, encrypted_bytes};
 use crate::effects::{Deadline, Later};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
@@ -53,8 +53,8 @@ pub(super) const UNRESERVED_READS_MAX: usize = 8;
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
 /// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
-/// Most logs that a fetch reads on the caller's thread.
-const CACHED_LOGS_MAX: usize = 16;
+/// Most bytes that a fetch decrypts on the caller's thread.
+const DECRYPTED_HERE_BYTES_MAX: usize = 256 << 10;
 
 /// What a fetch has read from one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -448,18 +448,15 @@ impl Records<'_> {
         }
     }
 
-    /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the newest batches of a
-    /// few logs from the page cache, and one task reads all the rest. That task takes a turn unless a whole batch
-    /// `is_reserved`.
+    /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the batches that the
+    /// tail cache has, and one task reads all the rest. That task takes a turn unless a whole batch `is_reserved`.
     async fn read_local(self, mut gathering: Gathering, is_reserved: bool) -> Gathering {
         let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
         let node = match self.context.attached() {
             Ok(node) => node,
             Err(error) => return gathering.give_up(&error),
         };
-        if count <= CACHED_LOGS_MAX
-            && gathering.read(node, |log, from, bytes| log.read_cached(from, bytes).map(Ok))
-        {
+        if gathering.read_cached(node) {
             return gathering;
         }
         let turn = if is_reserved {
@@ -472,7 +469,7 @@ impl Records<'_> {
         let node = node.clone();
         let reading = async move {
             let _turn = turn;
-            gathering.read(&node, |log, from, bytes| Some(log.read_mut(from, bytes)));
+            gathering.read_files(&node);
             gathering
         };
         self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
@@ -574,11 +571,29 @@ impl Gathering {
         advanced(self.parts.iter().flatten().filter(|part| !part.is_archived()))
     }
 
+    /// Continues the logs from the tail cache. Returns `false` at the first log that needs another thread.
+    fn read_cached(&mut self, node: &NodeHandle) -> bool {
+        let mut decrypted_bytes = 0;
+        self.read(|reader, from, bytes| {
+            let read = reader.read_cached(from, bytes)?;
+            decrypted_bytes += encrypted_bytes(&read);
+            let keys = || node.keyring().keys(reader.log().generation);
+            (decrypted_bytes <= DECRYPTED_HERE_BYTES_MAX).then(|| decrypt_copies(reader.log(), keys, read))
+        })
+    }
+
+    /// Continues each log from its files. May wait for the disk.
+    fn read_files(&mut self, node: &NodeHandle) {
+        self.read(|reader, from, bytes| {
+            let keys = || node.keyring().keys(reader.log().generation);
+            Some(reader.read_mut(from, bytes).and_then(|read| decrypt(reader.log(), keys, read)))
+        });
+    }
+
     /// Continues each log with `read`. Returns `false` at the first one for which that has no result.
     fn read(
         &mut self,
-        node: &NodeHandle,
-        read: impl Fn(&LogReader, Offset, usize) -> Option<Result<ReadBatches<BytesMut>, ReadError>>,
+        mut read: impl FnMut(&LogReader, Offset, usize) -> Option<Result<ReadBatches, ReadError>>,
     ) -> bool {
         for slot in &mut self.parts {
             let Ok(part) = slot else { continue };
@@ -589,8 +604,6 @@ impl Gathering {
             }
             let was_behind = part.is_behind();
             let Some(read) = read(&part.visible, part.next, left) else { return false };
-            let keys = || node.keyring().keys(part.log.generation);
-            let read = read.and_then(|read| decrypt(part.log, keys, read));
             match part.accept(read, was_behind, left, self.bytes == 0) {
                 Ok((read, fits)) => {
                     self.bytes += read;

@@ -2,7 +2,7 @@
 //! comes once a quorum has persisted the batch.
 //!
 //! Batches for one channel and raft group can be proposed as one *run*. They then share the checks of permission and leader, their
-//! time, a reservation and a waiter. Each has its own entry and its own result.
+//! time, a reservation and a waiter. Each has its own result.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -349,7 +349,7 @@ async fn every_method_that_touches_data_needs_a_permission() {
     let (_node, own, log) = node_with_channel("orders").await;
     let uuid = own.cluster().metadata(None).unwrap().channels[0].uuid;
     let eve = own.serve_as(Principal::User("eve".to_owned()));
-    let tried = [read(&eve, log, uuid).await, change(&eve, log).await].concat();
+    let tried = [Box::pin(read(&eve, log, uuid)).await, change(&eve, log).await].concat();
     let coordinated = coordinate(&eve, log).await;
     let allowed: Vec<_> = tried.iter().chain(&coordinated).filter(|(_, _, denied)| !denied).collect();
     assert!(allowed.is_empty(), "{allowed:?}");
@@ -381,9 +381,12 @@ async fn every_method_needs_the_right_permission() {
             let client = own.serve_as(Principal::User(user));
             let log = channel(&own, "orders").await;
             let uuid = own.cluster().metadata(Some(&["orders".to_owned()])).unwrap().channels[0].uuid;
-            for (name, (operation, kinds), denied) in
-                [read(&client, log, uuid).await, coordinate(&client, log).await, change(&client, log).await]
-                    .concat()
+            for (name, (operation, kinds), denied) in [
+                Box::pin(read(&client, log, uuid)).await,
+                coordinate(&client, log).await,
+                change(&client, log).await,
+            ]
+            .concat()
             {
                 let is_allowed = kinds.contains(&kind) && operation.is_in(&[granted].into());
                 assert_eq!(denied, !is_allowed, "{name} with {granted:?} on {resource}");

@@ -168,6 +168,8 @@ pub struct NodeTuning {
     pub checkpoints: CheckpointPace,
     /// When small frames of a log share one write call.
     pub write_buffers: WriteBuffers,
+    /// Most bytes of new batches that the consumers at the ends of logs share.
+    pub tail_cache_bytes: usize,
     /// When several groups are applied at once.
     pub apply: ParallelApply,
     /// How soon the cluster balances itself while this node leads the meta group.
@@ -261,6 +263,7 @@ impl Default for NodeTuning {
             input_bytes_max: 256 << 20,
             checkpoints: CheckpointPace::default(),
             write_buffers: WriteBuffers::default(),
+            tail_cache_bytes: 32 << 20,
             apply: ParallelApply::default(),
             balance: BalancePace::default(),
             raft_log: EngineLogOptions::default(),
@@ -292,8 +295,10 @@ pub struct ArchiveConfig {
     pub bytes_per_second: Option<u64>,
     /// Time between two passes.
     pub pause: Duration,
-    /// Limit of the disk space for pieces of segments that clients read from the archive.
+    /// Limit of the disk space for ranges of segments that clients read from the archive.
     pub cache_bytes: u64,
+    /// Shortest of those ranges: [`tidelog_archive::RANGE_BYTES_MIN`], or less in a test with small segments.
+    pub range_bytes_min: u64,
     /// Time between two restore drills. `None`: there are none.
     pub drill_every: Option<Duration>,
     /// What happens if records that are not archived fill the disks.

@@ -55,6 +55,7 @@ use super::replicas::Replicas;
 use super::snapshots::{SnapshotManager, SnapshotWiring};
 use super::threads::apply_queue::ApplyBox;
 use super::threads::apply_thread::{ApplyLoop, ApplyState, ApplyThread};
+use super::threads::bundler::Bundler;
 use super::threads::checkpointer::{Checkpointer, CheckpointerInput, Measured};
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
@@ -326,6 +327,7 @@ fn start_threads(
     let checkpointer = wiring.checkpointer(config, &engine, &raft_log, snapshots);
     let groups: Vec<_> = machines.all_applied().into_iter().map(|(group, _)| group).collect();
     let pool = Pool::start(config.tuning.apply.threads, config.executor.as_ref(), &config.fatal);
+    let bundler = Bundler::new(machines.readers(), Arc::clone(&wiring.waiters), &config.tuning.limits);
     let apply = ApplyThread {
         machines,
         reports,
@@ -355,6 +357,7 @@ fn start_threads(
     };
     let raft = RaftThread {
         core,
+        bundler,
         inbox: Arc::clone(&wiring.inbox),
         writer: wiring.writer.0.clone(),
         apply: Arc::clone(&wiring.apply),

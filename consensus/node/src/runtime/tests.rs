@@ -22,12 +22,14 @@ use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_state::command::routed_log;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::machine::LogReaders;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
 use super::executor::run;
 use super::fatal::Fatal;
 use super::one_node::executor;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
+use super::threads::bundler::Bundler;
 use super::threads::deferred::Peers;
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
@@ -215,6 +217,7 @@ impl TestNode {
             LogReader { reads, ending, raft_log: Arc::clone(&raft_log), raft: Arc::clone(&inbox) };
         let raft = RaftThread {
             core: core(number, &raft_log),
+            bundler: Bundler::new(LogReaders::default(), Arc::default(), &CoreLimits::default()),
             inbox: Arc::clone(&inbox),
             writer,
             apply: Arc::clone(&apply),

@@ -4,6 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `inbox`, `raft_thread`, `deferred` | the queue of the raft core, and the executor of its effects |
+//! | `bundler` | small appends that wait together share an entry |
 //! | `writer_queue`, `writer` | write the raft log and the votes |
 //! | `apply_queue`, `apply_thread` | apply committed entries to logs and catalogue |
 //! | `pool` | the threads with which apply works on several groups at once |
@@ -16,6 +17,7 @@
 
 pub(super) mod apply_queue;
 pub(super) mod apply_thread;
+pub(super) mod bundler;
 pub(super) mod checkpoint_pace;
 pub(super) mod checkpointer;
 pub(super) mod combining_queue;

@@ -30,7 +30,7 @@ use tidelog_state::archived::ARCHIVE_CACHE;
 use tidelog_state::channels::{Channel, ChannelState};
 use tidelog_state::checkpoint::{follow_producers, follow_transactions, group_genesis, rebuilt_state};
 use tidelog_state::cluster::GroupPlacement;
-use tidelog_state::command;
+use tidelog_state::command::{self, Command};
 use tidelog_state::logs::EXPIRY_MS;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::follow_modes;
@@ -129,7 +129,7 @@ pub(super) fn skipped_to(
         };
         let Some(found) = found else { break };
         let command = command::decode(group, &found).ok().flatten();
-        needs_state |= command.is_some_and(|command| {
+        needs_state |= command.into_iter().flat_map(Command::into_parts).any(|command| {
             let has_mode = command.batch().is_some_and(|(LogId { generation, .. }, _)| {
                 !catalogue.is_writable(generation) || !catalogue.is_mode_settled(generation)
             });

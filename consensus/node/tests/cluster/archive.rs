@@ -106,6 +106,7 @@ fn archive_config(store: &Arc<Store>) -> ArchiveConfig {
         bytes_per_second: None,
         pause: Duration::from_millis(20),
         cache_bytes: 1 << 20,
+        range_bytes_min: tidelog_archive::RANGE_BYTES_MIN,
         drill_every: None,
         when_disk_full: WhenDiskFull::Refuse,
         backup_schedule: None,

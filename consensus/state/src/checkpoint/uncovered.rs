@@ -61,7 +61,9 @@ impl Uncovered {
         }
         let mut moved: BTreeSet<LogId> =
             state.splits.all().iter().flat_map(|split| &split.plan.logs).copied().collect();
-        for (at, command) in commands {
+        let parts =
+            |(at, command): (EntryId, Command)| command.into_parts().into_iter().map(move |part| (at, part));
+        for (at, command) in commands.flat_map(parts) {
             if let Command::Split(plan) = &command {
                 moved.extend(&plan.logs);
             }
@@ -135,10 +137,12 @@ fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: &Command) -> B
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use tidelog_wire::ids::{GroupId, RaftIndex, Term};
     use tidelog_wire::records::TransactionEnd::Aborted;
 
     use super::*;
+    use crate::command::BundledAppend;
     use crate::groups::tests::commit;
     use crate::machine::tests::world::{DATA_GROUP, World, log};
     use crate::test_transactions::{TIME, append, finish, permit, run};
@@ -178,6 +182,19 @@ mod tests {
             let expected = Uncovered { last_frames: expected.collect(), ..Uncovered::default() };
             assert_eq!(uncovered(commands.clone()), expected, "{commands:?}");
         }
+    }
+
+    #[test]
+    fn a_bundle_counts_as_a_frame_in_each_of_its_logs() {
+        let empty = |generation| BundledAppend {
+            log: log(generation),
+            append_time: TIME,
+            owner: None,
+            batch_bytes: 0,
+        };
+        let found =
+            uncovered(vec![Command::Bundle { appends: vec![empty(1), empty(2)], batches: Bytes::new() }]);
+        assert_eq!(found.last_frames, [(log(1), at(100)), (log(2), at(100))].into());
     }
 
     #[test]

@@ -72,6 +72,7 @@ macro_rules! case {
 
 type Golden = (&'static str, &'static [u8], Command);
 
+mod bundles;
 mod events;
 mod keys;
 mod mirrored_logs;
@@ -91,6 +92,7 @@ fn golden() -> Vec<Golden> {
         mirrored_logs::golden(),
         mirrors::golden(),
         settings::golden(),
+        bundles::golden(),
     ]
     .concat()
 }

@@ -35,6 +35,8 @@ struct Outlook<'a> {
     producers: &'a GroupProducers,
     participant: &'a Participant,
     unapplied: &'a [Entry],
+    /// The number of their commands. Each append of a bundle counts as one.
+    commands: usize,
 }
 
 impl DataMachine {
@@ -50,8 +52,12 @@ impl DataMachine {
         let space = opened.writer.space_ahead();
         let SpaceAhead::Now(_) = space else { return space };
         let (group, producers) = (self.group, &self.producers);
+        let parts =
+            |entry: &Entry| command::bundled_appends(&entry.context).map_or(1, |appends| appends.len());
+        let commands = unapplied.iter().map(parts).sum();
         let new = self.transactions.read(|state| {
-            opened.certain(log, &Outlook { group, producers, participant: &state.participant, unapplied })
+            let participant = &state.participant;
+            opened.certain(log, &Outlook { group, producers, participant, unapplied, commands })
         });
         let Some(new) = new else { return space };
         let batches: Vec<_> = new.iter().map(|next| (&next.batch, next.stamp)).collect();
@@ -105,7 +111,7 @@ impl OpenedLog {
             let is_certain = keeps_kind(next.producer, permit.is_some())
                 && permit
                     .is_none_or(|permit| self.certainly_takes(log, &next, &permit, senders.len(), outlook))
-                && self.joins(senders.iter().copied(), &next, outlook.producers, outlook.unapplied.len());
+                && self.joins(senders.iter().copied(), &next, outlook.producers, outlook.commands);
             senders.push(next.sender());
             is_certain.then_some(next)
         };
@@ -182,6 +188,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
         Command::Mirrors(LogsCommand::SetModes { changes, .. }) => {
             changes.iter().any(|change| change.log == log)
         }
+        Command::Bundle { appends, .. } => appends.iter().any(|append| append.log == log),
         Command::Log { command: LogCommand::SetCursor { .. } | LogCommand::DeleteCursor { .. }, .. }
         | Command::Consumers { .. }
         | Command::Queues(_)

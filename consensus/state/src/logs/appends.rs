@@ -107,13 +107,14 @@ impl DataMachine {
     pub(crate) fn append_all(
         &mut self,
         log: LogId,
-        appends: Vec<Append>,
+        appends: impl IntoIterator<Item = Append, IntoIter: ExactSizeIterator>,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), ApplyError> {
+        let appends = appends.into_iter();
         let log = if seeded!(IgnoreGeneration) { self.any_generation(log) } else { log };
-        let (group, not_open) = (self.group, self.not_open(log));
+        let group = self.group;
         let Some(opened) = self.logs.get_mut(&log) else {
-            outcomes.extend(appends.iter().map(|_| not_open.clone()));
+            outcomes.extend(appends.map(|_| self.not_open(log)));
             return Ok(());
         };
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));

@@ -1,6 +1,7 @@
 //! Tests of logs and their producers.
 
 mod ahead;
+mod bundles;
 mod cursors;
 pub(crate) mod idempotency;
 mod log_starts;

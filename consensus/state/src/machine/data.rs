@@ -99,6 +99,8 @@ pub(crate) struct DataMachine {
     pub(crate) keys: IdempotencyKeys,
     /// Logs to be synced before the next checkpoint.
     pub(crate) to_sync: BTreeSet<LogId>,
+    /// The outcomes of the first appends of the next entry, if the disk has refused a later one.
+    pub(crate) bundle_outcomes: Vec<Outcome>,
 }
 
 #[derive(Debug)]
@@ -155,6 +157,7 @@ impl DataMachine {
             producers: GroupProducers::default(),
             keys: if seeded!(RestoreWithoutKeys) { IdempotencyKeys::default() } else { keys },
             to_sync: BTreeSet::new(),
+            bundle_outcomes: Vec::new(),
         };
         let (leaving, logs): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| log.closed);
         machine.leaving.extend(leaving.iter().map(|log| log.log));
@@ -254,7 +257,7 @@ impl DataMachine {
     /// Applies `command` of the entry `at`.
     ///
     /// # Errors
-    /// This replica cannot write. The entry was not applied.
+    /// This replica cannot write. The entry was not applied, or only a part of its bundle.
     pub(super) fn apply(&mut self, at: EntryId, command: Command) -> Result<Outcome, ApplyError> {
         match command {
             Command::Append { log, append_time, batch } => {
@@ -269,6 +272,7 @@ impl DataMachine {
             Command::AppendOnce { log, append_time, owner, key, batch } => {
                 self.append_once(log, owner, key, Append { at, append_time, owner: Some(owner), batch })
             }
+            Command::Bundle { appends, batches } => self.apply_bundle(at, &appends, batches),
             Command::ReserveKey { log, owner, key } => Ok(self.reserve_key(at, log, owner, key)),
             Command::ExpireKeys { last } => {
                 self.keys.expire(last);

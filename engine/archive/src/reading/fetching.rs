@@ -1,89 +1,163 @@
-//! Fetches pieces from the archive.
+//! Downloads ranges of segments into the cache. Each range lies within one piece.
 //!
-//! - **Each piece is fetched once**, however many readers wait for it. They share one future. If a reader
-//!   is cancelled, the others continue. If all are, the fetch ends.
-//! - **A sequential reader does not wait.** While it reads a piece, the next one is already on its way.
-//!   Nothing here spawns a task: the future is polled once when it begins, and again by later reads. The
-//!   stores of `crate::remote` continue by themselves in between.
-//! - **Memory has a limit.** Only some pieces are fetched at the same time. Readers of others wait.
+//! - **Each byte is downloaded once**, however many readers wait for it. They share one future. It stays in a list until
+//!   it ends, so a reader that gives up wastes nothing.
+//! - **A sequential reader does not wait.** While it reads a range, the next one is already on its way. Nothing here
+//!   spawns a task: a download is polled once when it begins, and again by each later read. The stores of
+//!   `crate::remote` continue by themselves in between.
+//! - **Requests and memory have limits.** Downloads ahead get only a part of them, and wait in a queue.
 //!
-//! A fetched piece is verified with its digest, and then cached.
+//! Not here: the length of a range (`super::readers`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::num::NonZeroUsize;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Shared, WeakShared};
+use futures_util::future::{BoxFuture, Shared, select_all};
 use lru::LruCache;
-use tokio::sync::Semaphore;
+use tidelog_wire::lengths::wide;
 
-use super::cache::{Cache, PieceId};
+use super::cache::Cache;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
 use crate::locked;
 use crate::manifest::Manifest;
-use crate::names::ArchivedSegment;
+use crate::names::{ArchivedSegment, PIECE_BYTES};
 
-/// Pieces that are fetched at the same time because a reader waits for them.
-const FETCHES_MAX: usize = 8;
+/// Most downloads that run at the same time.
+const RUNNING_MAX: Load = Load { requests: 64, bytes: 96 << 20 };
 
-/// Pieces that are fetched ahead at the same time.
-const AHEAD_MAX: usize = 4;
+/// A download ahead begins only within this load. A directory runs 32 operations, and a download that nobody polls may
+/// keep its turn there. So these must leave turns for uploads.
+const AHEAD_MAX: Load = Load { requests: 24, bytes: 32 << 20 };
 
-/// If nobody asked for a piece within this number of later reads, its reader has gone.
-const READS_UNTIL_ABANDONED: u64 = 1_000;
+/// Downloads ahead that wait. Further ones begin when a reader needs them.
+const QUEUED_MAX: usize = 1_024;
+
+/// Polls of a download in a row. It waits for at most three requests: manifest, range and piece.
+const POLLS_MAX: usize = 4;
 
 /// Manifests in memory. Most have a few KiB.
-const MANIFESTS_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+const MANIFESTS_MAX: NonZeroUsize = NonZeroUsize::new(1_024).unwrap();
 
-type Fetch = BoxFuture<'static, Result<Bytes, ArchiveError>>;
+#[derive(Clone, Copy)]
+struct Load {
+    requests: usize,
+    bytes: u64,
+}
 
-/// Fetches pieces for all readers.
+/// Bytes of a segment file. If they are a whole piece, they have its digest.
+#[derive(Clone, Debug)]
+pub(super) struct Download {
+    pub(super) start: u64,
+    pub(super) bytes: Bytes,
+}
+
+impl Download {
+    pub(super) fn range(&self) -> Range<u64> {
+        self.start..self.start + wide(self.bytes.len())
+    }
+}
+
+/// The first position from `start` on that none of `ranges` contains.
+pub(super) fn covered_until(start: u64, mut ranges: Vec<Range<u64>>) -> u64 {
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.iter().fold(start, |at, range| if range.contains(&at) { range.end } else { at })
+}
+
+type Fetch = Shared<BoxFuture<'static, Result<Download, ArchiveError>>>;
+
+/// Downloads for all readers.
 #[derive(Debug)]
 pub(super) struct Fetcher {
     source: Source,
-    running: Mutex<Running>,
+    downloads: Mutex<Downloads>,
 }
 
-/// What a running fetch needs. It must not own the list of running fetches.
+/// What a running download needs. It must not own the list of running downloads.
 #[derive(Clone, Debug)]
 struct Source {
     archive: Archive,
     cache: Arc<Cache>,
     manifests: Arc<Mutex<LruCache<ArchivedSegment, Arc<Manifest>>>>,
-    permits: Arc<Semaphore>,
+}
+
+/// Positions in a segment.
+#[derive(Clone, Debug)]
+struct Part {
+    segment: ArchivedSegment,
+    /// `None` if no reader has opened the segment yet. Then the range begins at 0, and may reach beyond its end.
+    manifest: Option<Arc<Manifest>>,
+    range: Range<u64>,
+}
+
+impl Part {
+    fn of(manifest: &Arc<Manifest>, range: Range<u64>) -> Self {
+        let range = range.start..range.end.min(manifest.len);
+        Self { segment: manifest.segment, manifest: Some(Arc::clone(manifest)), range }
+    }
 }
 
 #[derive(Debug, Default)]
-struct Running {
-    /// Fetches that somebody waits for, or that are in `ahead`.
-    fetches: BTreeMap<PieceId, WeakShared<Fetch>>,
-    /// Fetches that a reader will need soon.
-    ahead: VecDeque<Ahead>,
-    reads: u64,
+struct Downloads {
+    running: Vec<(Part, Fetch)>,
+    /// The parts that readers will need soon.
+    queued: VecDeque<Part>,
 }
 
-#[derive(Debug)]
-struct Ahead {
-    piece: PieceId,
-    fetch: Shared<Fetch>,
-    /// Value of [`Running::reads`] when it began.
-    begun: u64,
+impl Downloads {
+    fn drop_finished(&mut self) {
+        self.running.retain(|(_, fetch)| fetch.peek().is_none());
+    }
+
+    fn allow(&self, range: &Range<u64>, limit: Load) -> bool {
+        let ranges = self.running.iter().map(|(part, _)| &part.range).chain([range]);
+        self.running.len() < limit.requests
+            && ranges.map(|range| range.end - range.start).sum::<u64>() <= limit.bytes
+    }
+
+    fn fetches(&self) -> Vec<Fetch> {
+        self.running.iter().map(|(_, fetch)| fetch.clone()).collect()
+    }
+
+    fn begin(&mut self, source: &Source, part: Part) -> Fetch {
+        self.queued
+            .retain(|queued| queued.segment != part.segment || !part.range.contains(&queued.range.start));
+        let fetch = source.clone().download(part.clone()).boxed().shared();
+        self.running.push((part, fetch.clone()));
+        fetch
+    }
+
+    /// The cached ranges that have some of `positions`, and all ranges of the segment that are on their way.
+    fn known(&self, cache: &Cache, segment: &ArchivedSegment, positions: &Range<u64>) -> Vec<Range<u64>> {
+        let running = self.running.iter().filter(|(part, _)| part.segment == *segment);
+        running.map(|(part, _)| part.range.clone()).chain(cache.ranges(segment, positions)).collect()
+    }
+}
+
+/// The part of `wanted` around the position `at` that lies in one piece, and between the `known` ranges.
+fn narrowed(wanted: &Range<u64>, at: u64, known: &[Range<u64>]) -> Range<u64> {
+    let piece_start = at - at % PIECE_BYTES;
+    let before = known.iter().map(|range| range.end).filter(|end| *end <= at);
+    let behind = known.iter().map(|range| range.start).filter(|start| *start > at);
+    let start = before.fold(wanted.start.max(piece_start), u64::max);
+    start..behind.fold(wanted.end.min(piece_start + PIECE_BYTES), u64::min)
 }
 
 impl Fetcher {
     pub(super) fn new(archive: Archive, cache: Arc<Cache>) -> Self {
         let manifests = Arc::new(Mutex::new(LruCache::new(MANIFESTS_MAX)));
-        let source = Source { archive, cache, manifests, permits: Arc::new(Semaphore::new(FETCHES_MAX)) };
-        Self { source, running: Mutex::default() }
+        Self { source: Source { archive, cache, manifests }, downloads: Mutex::default() }
     }
 
-    /// A fetcher for another store. It shares the cache and the manifests, but waits for no fetch of this one.
+    /// A fetcher for another store. It shares the cache and the manifests, but waits for no download of this one.
     pub(super) fn with_archive(&self, archive: Archive) -> Self {
-        let permits = Arc::new(Semaphore::new(FETCHES_MAX));
-        Self { source: Source { archive, permits, ..self.source.clone() }, running: Mutex::default() }
+        Self { source: Source { archive, ..self.source.clone() }, downloads: Mutex::default() }
     }
 
     /// The manifest of a segment.
@@ -96,68 +170,129 @@ impl Fetcher {
         locked(&self.source.manifests).pop(segment);
     }
 
-    /// A verified piece from the archive.
-    pub(super) async fn piece(&self, piece: PieceId) -> Result<Bytes, ArchiveError> {
-        let fetch = {
-            let mut running = locked(&self.running);
-            running.fetches.retain(|_, fetch| fetch.upgrade().is_some());
-            let known = running.fetches.get(&piece).and_then(WeakShared::upgrade);
-            // An earlier failure of a fetch ahead says nothing about now.
-            match known.filter(|fetch| !matches!(fetch.peek(), Some(Err(_)))) {
-                Some(fetch) => fetch,
-                None => {
-                    running.ahead.retain(|ahead| ahead.piece != piece);
-                    running.begin(piece, self.source.clone().fetch(piece, true))
+    /// Bytes around the position `at`. A new download gets as much of `wanted` as is neither cached nor on its way.
+    pub(super) async fn range(
+        &self,
+        manifest: &Arc<Manifest>,
+        at: u64,
+        wanted: Range<u64>,
+    ) -> Result<Download, ArchiveError> {
+        let known = locked(&self.downloads).known(&self.source.cache, &manifest.segment, &wanted);
+        let part = Part::of(manifest, narrowed(&wanted, at, &known));
+        self.join_or_begin(part, |running| running.contains(&at)).await
+    }
+
+    /// The whole piece with the position `at`, verified with its digest.
+    pub(super) async fn piece(&self, manifest: &Arc<Manifest>, at: u64) -> Result<Download, ArchiveError> {
+        let piece = manifest.piece_around(at);
+        let part = Part::of(manifest, piece.clone());
+        self.join_or_begin(part, |running| *running == piece).await
+    }
+
+    /// Waits for a running download of the segment that `suffices`, or else downloads `part`.
+    async fn join_or_begin(
+        &self,
+        part: Part,
+        suffices: impl Fn(&Range<u64>) -> bool + Send,
+    ) -> Result<Download, ArchiveError> {
+        // Each round waits for the end of a download.
+        let fetch = loop {
+            let others = {
+                let mut downloads = locked(&self.downloads);
+                downloads.drop_finished();
+                let mut running = downloads.running.iter();
+                if let Some((_, fetch)) =
+                    running.find(|(other, _)| other.segment == part.segment && suffices(&other.range))
+                {
+                    break fetch.clone();
                 }
-            }
+                if downloads.allow(&part.range, RUNNING_MAX) {
+                    break downloads.begin(&self.source, part);
+                }
+                downloads.fetches()
+            };
+            drop(select_all(others).await);
         };
-        fetch.await
+        let download = fetch.await;
+        locked(&self.downloads).drop_finished();
+        download
     }
 
-    /// Begins to fetch a piece that a reader will need soon, unless it is cached or too many others are
-    /// being fetched.
-    pub(super) fn ahead(&self, piece: PieceId) {
-        let fetch = {
-            let mut running = locked(&self.running);
-            let is_known = running.fetches.get(&piece).and_then(WeakShared::upgrade).is_some();
-            if is_known || self.source.cache.has(&piece) || running.ahead.len() >= AHEAD_MAX {
-                return;
-            }
-            let fetch = running.begin(piece, self.source.clone().fetch(piece, false));
-            let begun = running.reads;
-            running.ahead.push_back(Ahead { piece, fetch: fetch.clone(), begun });
-            fetch
+    /// Downloads `bytes` more for a reader at `position`, unless as many are cached or on their way. Continues in the
+    /// segment `after` this one.
+    pub(super) fn read_ahead(
+        &self,
+        manifest: &Arc<Manifest>,
+        position: u64,
+        after: Option<&ArchivedSegment>,
+        bytes: u64,
+    ) {
+        let soon = position..position.saturating_add(bytes);
+        let mut downloads = locked(&self.downloads);
+        let start = covered_until(position, downloads.known(&self.source.cache, &manifest.segment, &soon));
+        let part = match after {
+            _ if start >= soon.end => return,
+            _ if start < manifest.len => Part::of(manifest, start..start + bytes),
+            Some(after) => Part { segment: *after, manifest: None, range: 0..bytes },
+            None => return,
         };
-        // Begins the request. Its end is noticed by a later read.
-        fetch.now_or_never();
-    }
-
-    /// Lets the fetches ahead continue, and forgets the finished and the abandoned ones. Each read calls
-    /// this.
-    pub(super) fn advance(&self) {
-        let fetches: Vec<Shared<Fetch>> = {
-            let mut running = locked(&self.running);
-            running.reads += 1;
-            running.ahead.iter().map(|ahead| ahead.fetch.clone()).collect()
-        };
-        // Without the lock, because a finished fetch writes its piece to the cache.
-        for fetch in fetches {
-            fetch.now_or_never();
+        let is_same =
+            |queued: &Part| queued.segment == part.segment && queued.range.start == part.range.start;
+        if downloads.queued.len() < QUEUED_MAX && !downloads.queued.iter().any(is_same) {
+            downloads.queued.push_back(part);
         }
-        let mut running = locked(&self.running);
-        let now = running.reads;
-        let is_needed = |ahead: &Ahead| now.saturating_sub(ahead.begun) < READS_UNTIL_ABANDONED;
-        running.ahead.retain(|ahead| ahead.fetch.peek().is_none() && is_needed(ahead));
+        drop(downloads);
+        self.begin_queued();
+    }
+
+    /// Lets the running downloads continue, and begins queued ones in the place of those that have ended. Each read calls
+    /// this first, so it never gets the failure of an earlier download.
+    pub(super) fn advance(&self) {
+        let running = locked(&self.downloads).fetches();
+        poll_without_waiting(running);
+        self.begin_queued();
+    }
+
+    fn begin_queued(&self) {
+        let mut begun = Vec::new();
+        let mut downloads = locked(&self.downloads);
+        downloads.drop_finished();
+        while downloads.queued.front().is_some_and(|next| downloads.allow(&next.range, AHEAD_MAX))
+            && let Some(Part { segment, manifest, range }) = downloads.queued.pop_front()
+        {
+            let known = downloads.known(&self.source.cache, &segment, &range);
+            if !known.iter().any(|known| known.contains(&range.start)) {
+                let part = Part { segment, manifest, range: narrowed(&range, range.start, &known) };
+                begun.push(downloads.begin(&self.source, part));
+            }
+        }
+        drop(downloads);
+        poll_without_waiting(begun);
     }
 }
 
-impl Running {
-    fn begin(&mut self, piece: PieceId, fetch: Fetch) -> Shared<Fetch> {
-        let fetch = fetch.shared();
-        if let Some(weak) = fetch.downgrade() {
-            self.fetches.insert(piece, weak);
+/// Call it without a lock, because a download that ends writes to the cache.
+fn poll_without_waiting(fetches: Vec<Fetch>) {
+    for mut fetch in fetches {
+        // A reader that wakes during this poll finds the download taken, and sleeps again. So this thread must poll for it.
+        for _ in 0..POLLS_MAX {
+            let woken = Arc::new(Woken::default());
+            let waker = Waker::from(Arc::clone(&woken));
+            let is_done = fetch.poll_unpin(&mut Context::from_waker(&waker)).is_ready();
+            if is_done || !woken.0.load(Ordering::Acquire) {
+                break;
+            }
         }
-        fetch
+    }
+}
+
+/// Whether a download was woken.
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Release);
     }
 }
 
@@ -172,16 +307,19 @@ impl Source {
         Ok(manifest)
     }
 
-    /// Fetches a piece. Only a fetch that somebody waits for takes a permit: nobody polls the others all
-    /// the time, so they could keep it too long.
-    fn fetch(self, piece: PieceId, is_awaited: bool) -> Fetch {
-        Box::pin(async move {
-            let permit = if is_awaited { self.permits.acquire().await.ok() } else { None };
-            let manifest = self.manifest(&piece.segment).await?;
-            let bytes = self.archive.piece(&manifest, piece.number).await?;
-            self.cache.put(piece, &bytes);
-            drop(permit);
-            Ok(bytes)
-        })
+    async fn download(self, Part { segment, manifest, range }: Part) -> Result<Download, ArchiveError> {
+        let manifest = match manifest {
+            Some(manifest) => manifest,
+            None => self.manifest(&segment).await?,
+        };
+        let start = range.start;
+        let range = start..range.end.min(manifest.len);
+        let bytes = self.archive.range(&manifest, range.clone()).await?;
+        if range == manifest.piece_around(start) {
+            // The cached parts of this piece may be damaged.
+            self.cache.remove(&segment, &range);
+        }
+        self.cache.put(&segment, start, &bytes);
+        Ok(Download { start, bytes })
     }
 }

@@ -25,7 +25,7 @@ use crate::locked;
 use crate::names::ArchivedSegment;
 
 /// Logs whose segments are remembered.
-const LOGS_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+const LOGS_MAX: NonZeroUsize = NonZeroUsize::new(1_024).unwrap();
 
 /// Answers from a listing that lacks something, until it is repeated.
 const LACKING_MAX: u32 = 64;

@@ -14,6 +14,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
-use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{
+    BackoffConfig, ClientConfigKey, GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig,
+};
 use tidelog_wire::lengths::{narrow, wide};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -191,12 +194,19 @@ impl Cloud {
         stored.map(drop).map_err(|error| self.explained(&name, Needs::Bucket, &error))
     }
 
-    async fn get_once(self, name: String, bytes_max: u64) -> Result<Bytes, ObjectError> {
+    /// Reads a range, or else the whole object.
+    async fn get_once(
+        self,
+        name: String,
+        range: Option<Range<u64>>,
+        bytes_max: u64,
+    ) -> Result<Bytes, ObjectError> {
         let path = self.path(&name);
-        let found = timeout(ANSWER_WITHIN, self.store.get(&path)).await;
+        let options = GetOptions::default().with_range(range);
+        let found = timeout(ANSWER_WITHIN, self.store.get_opts(&path, options)).await;
         let found = found.map_err(|_| silent(self.url(&name)))?;
         let found = found.map_err(|error| self.explained(&name, Needs::Object, &error))?;
-        let len = found.meta.size;
+        let len = found.range.end.saturating_sub(found.range.start);
         if len > bytes_max {
             return Err(ObjectError::TooLong { object: self.url(&name), len, bytes_max });
         }
@@ -261,7 +271,12 @@ impl Objects for Cloud {
     }
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
-        self.run(name, move |cloud, name| cloud.get_once(name, bytes_max))
+        self.run(name, move |cloud, name| cloud.get_once(name, None, bytes_max))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        let bytes_max = range.end.saturating_sub(range.start);
+        self.run(name, move |cloud, name| cloud.get_once(name, Some(range.clone()), bytes_max))
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {

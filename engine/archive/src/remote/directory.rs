@@ -17,6 +17,7 @@
 mod binding;
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use tidelog_engine::storage::{
     EntryKind, OpenMode, Position, Storage, WHOLE_FILE, create_dir_durably, is_gone, parent, read_whole,
 };
-use tidelog_wire::lengths::wide;
+use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -248,6 +249,14 @@ impl Objects for Directory {
         Box::pin(async move {
             let object = || format!("file://{}", self.root.join(name).display());
             read.await?.map_err(|len| ObjectError::TooLong { object: object(), len, bytes_max })
+        })
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        self.run(name, move |directory, name| {
+            let file = directory.storage.open(&directory.root.join(name), OpenMode::Read)?;
+            let len = range.end.min(file.len()?).saturating_sub(range.start);
+            Ok(file.read(Position(range.start), narrow(len))?.into())
         })
     }
 

@@ -79,6 +79,7 @@ pub(super) fn explain(
         _ if is_one_of(&DENIED) => ObjectError::Denied { object, said },
         _ if is_one_of(&PASSING) => ObjectError::Unavailable { object, said },
         None if all.contains("invalid peer certificate") => ObjectError::Untrusted { object, said },
+        None if all.contains("non-partial response") => ObjectError::Rejected { object, said },
         Some(401 | 403) => ObjectError::Denied { object, said },
         Some(404) if needs == Needs::Bucket || all.contains(NO_CONTAINER) => no_bucket(said),
         Some(404) => ObjectError::Missing { object },

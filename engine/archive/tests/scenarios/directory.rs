@@ -29,6 +29,10 @@ async fn a_directory_keeps_an_archive() {
     download(&archive, &manifest, &disk, path).await.unwrap();
     assert_eq!(read_whole(&disk, path, 1 << 30).unwrap(), node.bytes(&file));
 
+    let piece = objects.list(&format!("{ARCHIVE}/pieces/")).await.unwrap().remove(0);
+    assert_eq!(objects.get_range(&piece.name, 100..200).await.unwrap(), node.bytes(&file)[100..200]);
+    assert_eq!(objects.get_range(&piece.name, piece.len - 5..piece.len + 5).await.unwrap().len(), 5);
+
     archive.remove(&segments[0]).await.unwrap();
     assert!(archive.stored_logs().await.unwrap().is_empty());
     assert!(!root.path().join(ARCHIVE.to_string()).exists(), "empty directories are removed");

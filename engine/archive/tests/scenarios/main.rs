@@ -15,6 +15,8 @@ mod races;
 #[cfg(test)]
 mod reading;
 #[cfg(test)]
+mod replays;
+#[cfg(test)]
 mod store;
 #[cfg(test)]
 mod uploads;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
@@ -17,6 +18,9 @@ use crate::world::{ARCHIVE, LARGE, LOG, Load, Node, SMALL, now};
 /// Three sealed segments with two pieces each.
 const LONG: Load = Load { batches: 30, ..LARGE };
 
+/// Two sealed segments with two pieces and hundreds of batches each.
+const MANY: Load = Load { batches: 1_000, record_bytes: 10_000, ..LARGE };
+
 /// An archive with all sealed segments of a node, and a reader of it.
 struct World {
     node: Node,
@@ -26,6 +30,7 @@ struct World {
     disk: SimDisk,
     reader: ArchiveReader,
     end: Offset,
+    downloaded: Arc<AtomicU64>,
 }
 
 impl World {
@@ -44,14 +49,19 @@ impl World {
         for file in node.sealed() {
             now(node.upload(&plain, &file)).unwrap();
         }
-        let archive = Archive::new(store.clone(), ARCHIVE);
+        let (archive, downloaded) = counted(&store);
         let disk = SimDisk::new(3);
         let reader = reader(&archive, &disk, cached_pieces);
         let end = node.sealed().last().unwrap().end;
-        Self { node, objects, store, archive, disk, reader, end }
+        Self { node, objects, store, archive, disk, reader, end, downloaded }
     }
 
-    /// Pieces that were read from the store since the last call.
+    /// Bytes that were downloaded since the last call.
+    fn take_downloaded(&self) -> u64 {
+        self.downloaded.swap(0, Ordering::Relaxed)
+    }
+
+    /// Requests for pieces or their ranges since the last call.
     fn pieces_read(&self) -> usize {
         self.store.take_read().iter().filter(|name| name.contains("/pieces/")).count()
     }
@@ -64,9 +74,23 @@ impl World {
     }
 }
 
-fn reader(archive: &Archive, disk: &SimDisk, cached_pieces: u64) -> ArchiveReader {
+/// The archive in `store`, and the bytes that it has downloaded.
+pub(crate) fn counted(store: &Arc<TestStore>) -> (Archive, Arc<AtomicU64>) {
+    let downloaded = Arc::new(AtomicU64::new(0));
+    let sum = Arc::clone(&downloaded);
+    let archive = Archive::new(store.clone(), ARCHIVE).counting(move |bytes| {
+        sum.fetch_add(bytes, Ordering::Relaxed);
+    });
+    (archive, downloaded)
+}
+
+pub(crate) fn reader(archive: &Archive, disk: &SimDisk, cached_pieces: u64) -> ArchiveReader {
     let dir = Path::new("/data/cache").to_path_buf();
     ArchiveReader::new(archive.clone(), disk.storage(), dir, cached_pieces * PIECE_BYTES).unwrap()
+}
+
+fn first_piece(objects: &MemoryObjects) -> String {
+    now(objects.list(&format!("{ARCHIVE}/pieces/"))).unwrap().remove(0).name
 }
 
 fn always(operation: Operation, failure: Failure) -> Fault {
@@ -85,7 +109,7 @@ fn on_disk(node: &Node, end: Offset) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_log_is_read_in_order_and_each_piece_is_fetched_once() {
+fn a_log_is_read_in_order_and_each_byte_is_downloaded_once() {
     for bytes_max in [1, 3_000_000, usize::MAX] {
         let world = World::new(LONG, 4);
         let (mut at, mut all) = (Offset::ZERO, Vec::new());
@@ -98,7 +122,8 @@ fn a_log_is_read_in_order_and_each_piece_is_fetched_once() {
             assert!(cached <= 4 * PIECE_BYTES, "{cached} bytes are cached");
         }
         assert!(all == on_disk(&world.node, world.end));
-        assert_eq!(world.pieces_read(), 6);
+        let stored: u64 = world.node.sealed().iter().map(|file| file.len).sum();
+        assert!(world.take_downloaded() < stored + 4_000, "the rest are manifests");
         assert!(now(world.reader.read(LOG, at, bytes_max)).unwrap().batches.is_empty());
     }
 }
@@ -224,10 +249,13 @@ fn only_segments_with_the_leader_epoch_of_the_log_are_read_before_a_gap() {
 
 /// Many consumers begin at the same old offset. Some of them give up.
 #[test]
-fn readers_of_the_same_piece_share_one_fetch() {
+fn readers_of_the_same_offset_share_their_downloads() {
     let objects = MemoryObjects::new();
     let store = Arc::new(TestStore::yielding(&objects));
     let world = World::with(LARGE, 4, objects, store);
+    let alone: Task<'_, _> = Box::pin(world.reader.read(LOG, Offset(3), 1));
+    interleaved(0, vec![alone]).remove(0).unwrap();
+    let needed = world.pieces_read();
     for seed in 0..20 {
         let reader = reader(&world.archive, &world.disk, 4);
         world.pieces_read();
@@ -248,20 +276,105 @@ fn readers_of_the_same_piece_share_one_fetch() {
         let results = interleaved(seed, tasks);
         let first = results[0].as_ref().unwrap();
         assert!(results.iter().all(|read| read.as_ref().unwrap() == first));
-        assert!(world.pieces_read() <= 2, "the index is in the second piece");
+        assert!(world.pieces_read() <= needed + 1, "a repeated read also downloads ahead");
     }
 }
 
 #[test]
-fn the_next_piece_is_fetched_ahead() {
-    let world = World::new(LONG, 4);
-    now(world.reader.read(LOG, Offset::ZERO, 1)).unwrap();
-    assert_eq!(world.pieces_read(), 2);
-    // Random reads fetch only what they need.
-    let world = World::new(LONG, 4);
-    now(world.reader.read(LOG, Offset(40), 1)).unwrap();
-    now(world.reader.read(LOG, Offset(41), 1)).unwrap();
-    assert!(world.pieces_read() <= 2);
+fn a_sequential_reader_finds_its_next_batches_in_the_cache() {
+    let world = World::new(MANY, 4);
+    let mut at = now(world.reader.read(LOG, Offset::ZERO, 1 << 20)).unwrap().next;
+    while at < world.end {
+        now(world.reader.cache_only().read(LOG, at, 1)).unwrap();
+        at = now(world.reader.read(LOG, at, 1 << 20)).unwrap().next;
+    }
+}
+
+/// Regression: a lookup by time downloaded 8 MiB for the index, and 8 MiB for one record. That was the whole segment, for each
+/// partition of the request.
+#[test]
+fn a_lookup_by_time_downloads_only_an_index_and_the_frames_behind_one_entry() {
+    let world = World::new(MANY, 4);
+    let found = now(world.reader.offset_at_time(LOG, Offset::ZERO..world.end, TimestampMs(6_000))).unwrap();
+    assert_eq!(found, Some((Offset(1_200), TimestampMs(6_000))));
+    let downloaded = world.take_downloaded();
+    assert!(downloaded < 400 << 10, "{downloaded} bytes");
+
+    let newest = now(world.reader.newest_record(LOG, Offset::ZERO..world.end)).unwrap();
+    assert_eq!(newest.unwrap().0, Offset(world.end.get() - 2));
+    let downloaded = world.take_downloaded();
+    assert!(downloaded < 400 << 10, "{downloaded} bytes");
+}
+
+#[test]
+fn a_range_that_arrives_damaged_is_replaced_by_its_whole_piece() {
+    let world = World::new(LARGE, 4);
+    world.store.damages_ranges.store(true, Ordering::Relaxed);
+    let expected = world.node.reader().read(Offset::ZERO, 1).unwrap().batches;
+    assert!(now(world.reader.read(LOG, Offset::ZERO, 1)).unwrap().batches == expected);
+    assert!(now(world.reader.cache_only().read(LOG, Offset::ZERO, 1)).unwrap().batches == expected);
+}
+
+#[test]
+fn a_range_of_a_changed_or_truncated_piece_is_never_returned() {
+    let changes: [fn(&mut Vec<u8>); 2] = [|piece| piece[700_000] ^= 1, |piece| piece.truncate(700_000)];
+    for change in changes {
+        let world = World::new(LARGE, 4);
+        let name = first_piece(&world.objects);
+        let mut piece = now(world.objects.get(&name, PIECE_BYTES)).unwrap().to_vec();
+        change(&mut piece);
+        now(world.objects.put(&name, piece.into())).unwrap();
+        let error = now(world.reader.read(LOG, Offset::ZERO, 1)).unwrap_err();
+        assert!(matches!(error, ArchiveError::Damaged { .. }), "{error}");
+    }
+}
+
+/// Regression: a search took zeros for the end of the segment, and believed a largest time that no checksum had covered.
+/// So a consumer began at a later record.
+#[test]
+fn a_lookup_by_time_does_not_pass_a_damaged_batch() {
+    const FRAME_HEADER_BYTES: usize = 48;
+    const MAX_TIMESTAMP: std::ops::Range<usize> = 35..43;
+    let changes: [fn(&mut [u8]); 2] = [
+        |frame| frame[..FRAME_HEADER_BYTES].fill(0),
+        |frame| frame[FRAME_HEADER_BYTES..][MAX_TIMESTAMP].fill(0),
+    ];
+    for change in changes {
+        let world = World::new(Load { batches: 400, segment_bytes: 128 << 10, ..SMALL }, 4);
+        let batch = world.node.reader().read(Offset(10), 1).unwrap().batches.remove(0);
+        let name = first_piece(&world.objects);
+        let mut piece = now(world.objects.get(&name, PIECE_BYTES)).unwrap().to_vec();
+        let position = piece.windows(batch.len()).position(|bytes| bytes == batch).unwrap();
+        change(&mut piece[position - FRAME_HEADER_BYTES..]);
+        now(world.objects.put(&name, piece.into())).unwrap();
+
+        let found = now(world.reader.offset_at_time(LOG, Offset::ZERO..world.end, TimestampMs(50)));
+        assert!(matches!(found, Err(ArchiveError::Damaged { .. })), "{found:?}");
+    }
+}
+
+/// An unsafe recovery has discarded records, and somebody copies their piece over that of the new history. Its frames have
+/// the right positions, offsets and checksums, and their chains continue the common start.
+#[test]
+fn a_range_of_a_piece_of_another_history_is_never_returned() {
+    let [discarded, mut world] = [(1, 0), (1_001, 7)].map(|(epoch, delay)| {
+        let mut node = Node::empty(LARGE);
+        node.append(0..1, LARGE, 0);
+        node.epoch = LeaderEpoch(epoch);
+        node.append(1..LARGE.batches, LARGE, delay);
+        let objects = MemoryObjects::new();
+        World::of(node, 4, objects.clone(), Arc::new(TestStore::healthy(&objects)))
+    });
+    let piece = now(discarded.objects.get(&first_piece(&discarded.objects), PIECE_BYTES)).unwrap();
+    now(world.objects.put(&first_piece(&world.objects), piece)).unwrap();
+    world.node.trim(world.end);
+    let reader = world.reader.before(&world.node.reader()).unwrap();
+
+    assert_eq!(now(reader.read(LOG, Offset::ZERO, 1)).unwrap().next, Offset(2), "both histories have it");
+    let read = now(reader.read(LOG, Offset(2), 1)).map(|read| read.next);
+    assert!(matches!(read, Err(ArchiveError::Damaged { .. })), "{read:?}");
+    let found = now(reader.offset_at_time(LOG, Offset::ZERO..world.end, TimestampMs(30)));
+    assert!(matches!(found, Err(ArchiveError::Damaged { .. })), "{found:?}");
 }
 
 #[test]

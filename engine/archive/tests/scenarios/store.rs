@@ -1,6 +1,8 @@
 //! A store that dies after some operations, or lets other tasks run before each of them.
 
+use std::ops::Range;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -31,13 +33,23 @@ pub(crate) struct TestStore {
     objects: MemoryObjects,
     plan: Mutex<Plan>,
     yields: bool,
+    /// While it is set, no download of a range ends.
+    pub(crate) holds_ranges: AtomicBool,
+    /// While it is set, each range arrives with a wrong bit.
+    pub(crate) damages_ranges: AtomicBool,
 }
 
 impl TestStore {
     /// Access to `objects` that ends after `operations`.
     pub(crate) fn dying(objects: &MemoryObjects, operations: usize, last: Last) -> Self {
         let plan = Mutex::new(Plan { left: operations, last, stored: Vec::new(), read: Vec::new() });
-        Self { objects: objects.clone(), plan, yields: false }
+        Self {
+            objects: objects.clone(),
+            plan,
+            yields: false,
+            holds_ranges: false.into(),
+            damages_ranges: false.into(),
+        }
     }
 
     pub(crate) fn healthy(objects: &MemoryObjects) -> Self {
@@ -97,6 +109,20 @@ impl Objects for TestStore {
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
         self.plan.lock().unwrap().read.push(name.to_owned());
         Box::pin(self.run(async move { self.objects.get(name, bytes_max).await }))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        self.plan.lock().unwrap().read.push(name.to_owned());
+        Box::pin(self.run(async move {
+            let is_held = || self.holds_ranges.load(Ordering::Relaxed);
+            std::future::poll_fn(|_| if is_held() { Poll::Pending } else { Poll::Ready(()) }).await;
+            let mut bytes = self.objects.get_range(name, range).await?.to_vec();
+            if self.damages_ranges.load(Ordering::Relaxed) {
+                let middle = bytes.len() / 2;
+                bytes[middle] ^= 4;
+            }
+            Ok(bytes.into())
+        }))
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {

@@ -49,6 +49,7 @@ pub(crate) const LARGE: Load = Load { batches: 20, record_bytes: 500_000, segmen
 /// A node with one log.
 pub(crate) struct Node {
     pub(crate) disk: SimDisk,
+    log: LogId,
     engine: Arc<Engine>,
     writer: LogWriter,
     /// Number of reads for uploads.
@@ -65,14 +66,18 @@ impl Node {
     }
 
     pub(crate) fn empty(load: Load) -> Self {
+        Self::with_log(LOG, load)
+    }
+
+    pub(crate) fn with_log(log: LogId, load: Load) -> Self {
         let disk = SimDisk::new(1);
         let new = NewIdentity { cluster: CLUSTER, node: NodeId(0), incarnation: Incarnation(2) };
         Engine::format(&disk.storage(), Path::new("/data"), new).unwrap();
         let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(1_000)) };
         let engine = Engine::open(disk.storage(), Path::new("/data"), options).unwrap();
         let config = LogConfig { segment_bytes: load.segment_bytes, epoch_base: 0 };
-        let (writer, _) = engine.open_log(LOG, config, None).unwrap();
-        Self { disk, engine, writer, reads: AtomicUsize::new(0), epoch: LeaderEpoch(1) }
+        let (writer, _) = engine.open_log(log, config, None).unwrap();
+        Self { disk, log, engine, writer, reads: AtomicUsize::new(0), epoch: LeaderEpoch(1) }
     }
 
     /// Appends batches of two records. `delay` is added to their append times.
@@ -113,7 +118,7 @@ impl Node {
     }
 
     pub(crate) fn sealed(&self) -> Vec<SegmentFile> {
-        let files = self.engine.segment_files(LOG, &self.writer.state()).unwrap();
+        let files = self.engine.segment_files(self.log, &self.writer.state()).unwrap();
         files.into_iter().filter(|file| file.sealed).collect()
     }
 
@@ -122,7 +127,7 @@ impl Node {
     }
 
     pub(crate) fn path(&self, file: &SegmentFile) -> PathBuf {
-        self.engine.segment_path(LOG, file.base)
+        self.engine.segment_path(self.log, file.base)
     }
 
     pub(crate) fn bytes(&self, file: &SegmentFile) -> Vec<u8> {

@@ -11,6 +11,7 @@ use super::damage::{Damage, Hole};
 use super::error::{AppendError, ReadError};
 use super::reading::hints::Hints;
 use super::reading::refusals::Refusals;
+use super::reading::tail_cache::Following;
 use super::reading::watch::{Visible, Watch};
 use super::segments::{Segment, Segments};
 use super::sessions::Ended;
@@ -88,6 +89,7 @@ pub(crate) struct LogShared {
     pub(crate) watch: Arc<Watch>,
     pub(crate) buffer: Arc<WriteBuffer>,
     pub(crate) hints: Hints,
+    pub(crate) following: Following,
     pub(crate) refusals: Refusals,
     view: Mutex<View>,
     damage: Mutex<Damage>,
@@ -129,6 +131,7 @@ impl LogShared {
             watch: Arc::default(),
             buffer: Arc::default(),
             hints: Hints::default(),
+            following: Following::default(),
             refusals: Refusals::default(),
             view: Mutex::new(view),
             damage: Mutex::new(damage),
@@ -145,6 +148,11 @@ impl LogShared {
 
     pub(crate) fn view(&self) -> MutexGuard<'_, View> {
         locked(&self.view)
+    }
+
+    /// Notes that a reader is at the end, so that the tail cache gets the next batches.
+    pub(crate) fn follow(&self) {
+        self.core.tail_cache.follow(&self.following);
     }
 
     /// Notifies waiting readers that more records are visible. Under consensus the callbacks run

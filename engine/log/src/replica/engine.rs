@@ -349,6 +349,12 @@ impl Engine {
         self.core.buffers.used.load(Ordering::Relaxed)
     }
 
+    /// Bytes of batches that readers have got from the tail cache since the opening.
+    #[must_use]
+    pub fn tail_cache_served_bytes(&self) -> u64 {
+        self.core.tail_cache.served_bytes()
+    }
+
     /// Bytes that appends have copied into write buffers since the opening.
     #[must_use]
     pub fn bytes_buffered(&self) -> u64 {

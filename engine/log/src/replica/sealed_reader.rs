@@ -173,7 +173,8 @@ impl SealedReader {
         }
     }
 
-    /// The first frame from an index entry on that is `wanted`. Verifies only the headers of the frames.
+    /// The first frame from an index entry on that is `wanted`. Verifies each frame that it passes, and that no offset lies
+    /// between two of them. Otherwise damage could hide the wanted one.
     fn search(
         &self,
         file: &dyn File,
@@ -181,17 +182,21 @@ impl SealedReader {
         entry: Option<IndexEntry>,
         wanted: impl Fn(&Walked) -> bool,
     ) -> Sealed<Option<FramePlace>> {
-        let from = entry.map_or(FIRST_FRAME, |entry| entry.position);
-        let mut walk = Walk::new(file, self.tag, Depth::Headers, from, index.frames_end.get(), None);
-        let mut position = from;
+        let mut next =
+            entry.map_or(self.first(), |entry| FramePlace { offset: entry.offset, position: entry.position });
+        let mut walk = Walk::new(file, self.tag, Depth::Full, next.position, index.frames_end.get(), None);
         loop {
             match walk.step()? {
-                Step::Frame(walked) if wanted(&walked) => {
-                    return Ok(Ok(Some(FramePlace { offset: walked.begins(), position: walked.position })));
+                Step::Frame(walked) if walked.begins() == next.offset => {
+                    if wanted(&walked) {
+                        return Ok(Ok(Some(next)));
+                    }
+                    next = FramePlace { offset: walked.ends(), position: walked.end() };
                 }
-                Step::Frame(walked) => position = walked.end(),
-                Step::End => return Ok(Ok(None)),
-                Step::Fault(_) => return Ok(Err(SealedFault::Frame { position })),
+                Step::End if next.offset >= self.end => return Ok(Ok(None)),
+                Step::Frame(_) | Step::End | Step::Fault(_) => {
+                    return Ok(Err(SealedFault::Frame { position: next.position }));
+                }
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::storage::{File, Position};
 const BATCHES_FORESEEN: usize = 1024;
 
 /// Smallest read. Reading the neighbors of a searched frame costs nothing extra.
-pub(crate) const READ_BYTES_MIN: usize = 4 << 10;
+const READ_BYTES_MIN: usize = 4 << 10;
 
 /// The batches to read, starting with the one at `from`.
 #[derive(Clone, Copy)]
@@ -84,7 +84,7 @@ fn copy_if_sparse(batches: &mut [BytesMut], read_bytes: usize) {
 
 /// Takes verified batches from `bytes`, which were read at `position`, until the limit, the budget
 /// or the bytes end.
-pub(crate) fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> Taken {
+fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> Taken {
     let Span { from, limit, max_bytes } = span;
     let mut taken = Taken { batches: Vec::new(), next: None, position, faulty: false, longer: None };
     let mut rest = BytesMut::from(Bytes::from(bytes));

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
+use std::io::{self, ErrorKind, IoSlice};
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt, OpenOptionsExt as _};
@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, FlockOperation, OFlags, StatxFlags, makedev};
-use rustix::io::ReadWriteFlags;
 use rustix::process::{Resource, getrlimit};
 
 use super::{
@@ -68,9 +67,11 @@ impl Storage for OsStorage {
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(ErrorKind::IsADirectory, "not a regular file"));
         }
-        // Only the owner of a file may ask for that.
-        let keeps_atime = mode == OpenMode::Read && rustix::fs::fcntl_setfl(&file, OFlags::NOATIME).is_ok();
-        Ok(Arc::new(OsFile { file, keeps_atime }))
+        if mode == OpenMode::Read {
+            // A new access time may wait for the journal. Only the owner of a file may ask to leave it alone.
+            rustix::fs::fcntl_setfl(&file, OFlags::NOATIME).unwrap_or_default();
+        }
+        Ok(Arc::new(OsFile { file }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -185,8 +186,6 @@ fn or_here(dir: &Path) -> &Path {
 #[derive(Debug)]
 struct OsFile {
     file: fs::File,
-    /// Whether reads leave the access time alone. An update of it may wait for the journal, even with `RWF_NOWAIT`.
-    keeps_atime: bool,
 }
 
 impl File for OsFile {
@@ -213,13 +212,6 @@ impl File for OsFile {
         // The allocator may have returned a larger buffer than requested.
         bytes.truncate(len);
         Ok(bytes)
-    }
-
-    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        let mut bytes = self.keeps_atime.then(|| vec![0; len])?;
-        let into = &mut [IoSliceMut::new(&mut bytes)];
-        let read = rustix::io::preadv2(&self.file, into, position.get(), ReadWriteFlags::NOWAIT);
-        (read == Ok(len)).then_some(bytes)
     }
 
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {

@@ -134,10 +134,6 @@ impl File for Salvage {
         }
     }
 
-    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        self.file.read_cached(position, len)
-    }
-
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
         self.file.write_at(position, parts)
     }

@@ -3,29 +3,24 @@
 //! Not here: the behavior that every storage must have (`tidelog-disk-contracts`).
 
 use std::fs::FileTimes;
-use std::io::IoSliceMut;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
-
-use rustix::io::{ReadWriteFlags, preadv2};
 
 use crate::storage::os::OsStorage;
 use crate::storage::*;
 
-/// Story: on ext4 with `relatime`, a read with `RWF_NOWAIT` changed the access time, which goes through the journal.
+/// Story: on ext4 with `relatime`, a read changed the access time, which goes through the journal.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "asks the operating system itself")]
-fn a_cached_read_is_whole_and_changes_nothing_on_the_disk() {
+fn a_read_changes_nothing_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a");
     std::fs::write(&path, b"abc").unwrap();
     let plain = std::fs::File::open(&path).unwrap();
-    let is_supported = preadv2(&plain, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT).is_ok();
     plain.set_times(FileTimes::new().set_accessed(UNIX_EPOCH)).unwrap();
 
     let file = OsStorage.open(&path, OpenMode::Read).unwrap();
-    assert_eq!(file.read_cached(Position(1), 2), is_supported.then(|| b"bc".to_vec()));
-    assert_eq!(file.read_cached(Position(1), 3), None);
+    assert_eq!(file.read(Position(1), 2).unwrap(), b"bc");
     assert_eq!(plain.metadata().unwrap().accessed().unwrap(), UNIX_EPOCH);
 }
 

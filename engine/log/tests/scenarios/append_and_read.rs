@@ -2,9 +2,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tidelog_engine::log::AppendStamp;
-use tidelog_engine::log::{AppendError, LogWriter, ReadError, Visible};
-use tidelog_engine::replica::{Engine, LogConfig};
-use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_engine::log::{AppendError, ReadError};
+use tidelog_engine::replica::LogConfig;
+use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, TimestampMs};
 
@@ -38,70 +38,6 @@ fn batches_come_back_whole_from_any_offset_across_segments() {
     }
     assert!(reader.read(Offset(200), 1).unwrap().batches.is_empty());
     assert!(matches!(reader.read(Offset(201), 1), Err(ReadError::OutOfRange { .. })));
-}
-
-/// A reader that follows the log needs the disk only for the first read of each segment, and for the rest of a sealed one.
-#[test]
-fn a_cached_read_gives_what_an_ordinary_one_gives() {
-    let (disk, _engine, mut writer) = empty_replica(1);
-    let (reader, mut next, mut missed) = (writer.reader(), Offset::ZERO, 0);
-    for round in 0..50 {
-        append(&mut writer, 2 * round + 1..=2 * round + 2);
-        assert!(
-            reader.seeing(Visible::Durable).read_cached(next, 1).is_none_or(|read| read.batches.is_empty())
-        );
-        let max_bytes = if round % 2 == 0 { 1 } else { 1 << 20 };
-        while next < reader.end() {
-            let (cached, read) =
-                (reader.read_cached(next, max_bytes), reader.read_mut(next, max_bytes).unwrap());
-            missed += usize::from(cached.is_none());
-            assert!(cached.is_none_or(|cached| (&cached.batches, cached.next) == (&read.batches, read.next)));
-            next = read.next;
-        }
-    }
-    assert!((1..=2 * log_files(&disk).len()).contains(&missed), "{missed} reads needed the disk");
-}
-
-/// The thread that reads also serves other clients.
-#[test]
-fn a_reader_that_lags_gets_no_cached_read() {
-    for (segment_bytes, batches) in [(4 << 10, 20), (1 << 20, 300)] {
-        let disk = formatted(1);
-        let engine = engine(&disk);
-        let (mut writer, _) = engine.open_log(LOG, LogConfig { segment_bytes, ..CONFIG }, None).unwrap();
-        append(&mut writer, 1..=batches);
-        let reader = writer.reader();
-        let next = reader.read(Offset::ZERO, 1).unwrap().next;
-        assert!(reader.read_cached(next, 1).is_none(), "segments of {segment_bytes} bytes");
-    }
-}
-
-#[test]
-fn a_cached_read_leaves_each_problem_to_an_ordinary_one() {
-    type Cause = fn(&SimDisk, &Engine, LogWriter);
-    let problems: [(&str, Cause); 4] = [
-        ("damaged", |disk, _, _| {
-            let file = read_file(disk, &segment_path(0));
-            let value = file.windows(5).position(|bytes| bytes == b"2.1.x").unwrap();
-            disk.flip_bit(&segment_path(0), Position(u64::try_from(value).unwrap()), 0).unwrap();
-        }),
-        ("unreadable", |disk, _, _| disk.spoil(&segment_path(0), 0..4096).unwrap()),
-        ("trimmed", |_, _, mut writer| writer.set_log_start(Offset(4)).unwrap()),
-        ("removed", |_, engine, writer| {
-            drop(writer);
-            engine.remove_log(LOG).unwrap();
-        }),
-    ];
-    for (name, cause) in problems {
-        let (disk, engine, writer) = replica_with(1, 1..=3);
-        let reader = writer.reader();
-        let [_, next] = [(); 2].map(|()| reader.read(Offset::ZERO, 1).unwrap().next);
-        assert!(reader.read_cached(next, 1 << 20).is_some(), "the first of two readers");
-        cause(&disk, &engine, writer);
-        assert!(reader.read_cached(next, 1 << 20).is_none(), "{name}");
-        assert!(reader.read(next, 1 << 20).is_err(), "{name}");
-        assert_eq!(reader.read_cached(reader.end(), 1).is_none(), name == "removed", "at the end; {name}");
-    }
 }
 
 /// One write for many batches gives the same files as one write for each batch.

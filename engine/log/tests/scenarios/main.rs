@@ -45,6 +45,8 @@ mod snapshots;
 #[cfg(test)]
 mod stress;
 #[cfg(test)]
+mod tail_cache;
+#[cfg(test)]
 mod verifying;
 #[cfg(test)]
 mod world;

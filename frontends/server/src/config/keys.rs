@@ -277,7 +277,7 @@ settings! {
     archive_segment_minutes: u64 = "archive.segment_minutes", "60", Number { min: 1, max: 100_000 };
     #[doc = "Most bytes per second that this node copies into the archive. Empty: no limit."]
     archive_bandwidth: Option<u64> = "archive.bandwidth", "", Optional(Bytes { min: 64 << 10, max: 1 << 40 });
-    #[doc = "Most bytes of the disk for old records that clients read from the archive. A client that reads in order needs about 16 MiB."]
+    #[doc = "Most bytes of the disk for old records that clients read from the archive. Allow 4 MiB for each partition that a client replays. Less makes the downloads shorter."]
     archive_cache: u64 = "archive.cache", "1GiB", Bytes { min: 64 << 20, max: 1 << 40 };
     #[doc = "Hours between two restore drills: a node restores an archived segment and compares it with the log. 0: only after a failed read."]
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };

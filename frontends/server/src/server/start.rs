@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use jiff::Timestamp;
-use tidelog_archive::remote;
+use tidelog_archive::{RANGE_BYTES_MIN, remote};
 use tidelog_broker::{Broker, BrokerError, MemoryLimit};
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_engine::directory::lock::{self, LockError};
@@ -441,6 +441,7 @@ pub(super) fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, Serv
         bytes_per_second: settings.archive_bandwidth,
         pause: ARCHIVE_PAUSE,
         cache_bytes: settings.archive_cache,
+        range_bytes_min: RANGE_BYTES_MIN,
         drill_every: Some(Duration::from_secs(settings.archive_drill_hours.saturating_mul(3600)))
             .filter(|every| !every.is_zero()),
         when_disk_full: settings.archive_when_disk_full,

@@ -20,10 +20,10 @@ use archive::{Archived, Step as S};
 use embedded::{Embedded, Step, log};
 use node::Node;
 use raft::{Raft, Step as R};
-use transactions::{BUFFERS, SPLIT, TRANSACTIONS};
+use transactions::{BUFFERS, BUNDLES, SPLIT, TRANSACTIONS};
 
 /// Names of all workloads, in the order of execution.
-pub(crate) const NAMES: [&str; 14] = [
+pub(crate) const NAMES: [&str; 15] = [
     "first",
     "sizes",
     "rolls",
@@ -38,10 +38,12 @@ pub(crate) const NAMES: [&str; 14] = [
     "transactions",
     "buffers",
     "split",
+    "bundles",
 ];
 
 /// Workloads whose states take much longer to check.
-const COSTLY: [&str; 7] = ["sizes", "node", "node-once", "install", "transactions", "buffers", "split"];
+const COSTLY: [&str; 8] =
+    ["sizes", "node", "node-once", "install", "transactions", "buffers", "split", "bundles"];
 /// For all other workloads, check this many times as many states.
 const CHEAPER: u32 = 4;
 
@@ -251,7 +253,9 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     if name == ARCHIVE.name {
         return Some(task.with(&ARCHIVE));
     }
-    if let Some(scenario) = [TRANSACTIONS, BUFFERS, SPLIT].iter().find(|scenario| scenario.name() == name) {
+    if let Some(scenario) =
+        [TRANSACTIONS, BUFFERS, SPLIT, BUNDLES].iter().find(|scenario| scenario.name() == name)
+    {
         return Some(task.with(scenario));
     }
     [NODE, NODE_ONCE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))

@@ -6,6 +6,7 @@
 //!
 //! The workload `buffers` is the same with write buffers. So a crash also loses frames that readers have seen.
 //! In the workload `split`, a new group gets one log while two transactions are open. Both groups then get the same commands.
+//! The workload `bundles` has no transactions. Each of its entries appends to both logs.
 
 use std::cmp::Ordering;
 use std::path::Path;
@@ -20,13 +21,13 @@ use tidelog_engine::storage::Storage;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_state::checkpoint::genesis_checkpoint;
 use tidelog_state::cluster::Replication;
-use tidelog_state::command::{self, Command, Owner};
+use tidelog_state::command::{self, BundledAppend, Command, Owner};
 use tidelog_state::logs::OpenLog;
 use tidelog_state::machine::Machines;
 use tidelog_state::splits::{SplitPlan, TERMS_SKIPPED};
 use tidelog_state::transactions::{Permit, Transaction, TransactionCommand, TransactionState};
 use tidelog_state::versions::APPLY_VERSION;
-use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{
     GroupId, LogId, NodeId, Offset, ProducerEpoch, ProducerId, RaftIndex, Term, TimestampMs,
 };
@@ -46,13 +47,16 @@ const ROUND: u64 = 6;
 
 /// Each frame is written at once.
 pub(super) const TRANSACTIONS: Transactions =
-    Transactions { name: "transactions", write_buffers: 0, split: None };
+    Transactions { name: "transactions", write_buffers: 0, split: None, step: transaction_step };
 /// Frames wait in write buffers.
 pub(super) const BUFFERS: Transactions =
-    Transactions { name: "buffers", write_buffers: LOGS.len(), split: None };
+    Transactions { name: "buffers", write_buffers: LOGS.len(), split: None, step: transaction_step };
 /// The group splits after the appends of the second round.
 pub(super) const SPLIT: Transactions =
-    Transactions { name: "split", write_buffers: 0, split: Some(FIRST + ROUND + 4) };
+    Transactions { name: "split", write_buffers: 0, split: Some(FIRST + ROUND + 4), step: transaction_step };
+/// One entry has the batches of both logs.
+pub(super) const BUNDLES: Transactions =
+    Transactions { name: "bundles", write_buffers: 0, split: None, step: bundle };
 
 /// The workload. Its guarantee is the last committed entry.
 pub(super) struct Transactions {
@@ -60,6 +64,8 @@ pub(super) struct Transactions {
     write_buffers: usize,
     /// The entry that splits the group.
     split: Option<u64>,
+    /// The command of each entry from [`FIRST`] on, counted from 0.
+    step: fn(u64) -> Result<Command>,
 }
 
 /// What a running process has.
@@ -71,11 +77,23 @@ pub(super) struct Replicas {
 /// The batches and the transactions of each log, and the transactions of both groups.
 type Contents = (Vec<(Vec<Bytes>, LogTransactions)>, [Option<TransactionState>; 2]);
 
-fn command(index: u64) -> Result<Command> {
-    let Some(step) = index.checked_sub(FIRST) else {
-        let open = Command::OpenLogs { logs: LOGS.map(|log| OpenLog::first(log, 4096)).into() };
-        return Ok(if index == 2 { Command::RaiseApplyVersion { version: APPLY_VERSION } } else { open });
-    };
+/// One record. A segment has space for four of them.
+fn batch(producer: Option<ProducerStamp>) -> Result<Batch> {
+    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    let pushed = builder.push(TIME, None, Some(&[7; 750]), &[]).map_err(Broken::by("add a record"))?;
+    holds(pushed == Pushed::Taken, || "the batch is full".to_owned())?;
+    builder.build(producer).map_err(Broken::by("build a batch"))
+}
+
+/// Its batches have no producer, so nothing would hide a repetition.
+fn bundle(_step: u64) -> Result<Command> {
+    let batch = batch(None)?.into_bytes();
+    let batch_bytes = u32::try_from(batch.len()).map_err(Broken::by("measure a batch"))?;
+    let appends = LOGS.map(|log| BundledAppend { log, append_time: TIME, owner: None, batch_bytes });
+    Ok(Command::Bundle { appends: appends.into(), batches: batch.repeat(LOGS.len()).into() })
+}
+
+fn transaction_step(step: u64) -> Result<Command> {
     let (round, step) = (step / ROUND, step % ROUND);
     let (id, end) =
         if step.is_multiple_of(2) { (1, TransactionEnd::Committed) } else { (2, TransactionEnd::Aborted) };
@@ -91,13 +109,9 @@ fn command(index: u64) -> Result<Command> {
     let Some(&log) = usize::try_from(step / 2).ok().and_then(|place| LOGS.get(place)) else {
         return Ok(Command::Transactions(TransactionCommand::Finish(transaction.decision(end, TIME))));
     };
-    // A segment has space for about two rounds.
-    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    let pushed = builder.push(TIME, None, Some(&[7; 750]), &[]).map_err(Broken::by("add a record"))?;
-    holds(pushed == Pushed::Taken, || "the batch is full".to_owned())?;
     let first_sequence = i32::try_from(round).map_err(Broken::by("number a batch"))?;
-    let batch = builder.build(Some(ProducerStamp { id: producer.id, epoch: 0, first_sequence }));
-    let batch = batch.map_err(Broken::by("build a batch"))?.in_transaction().into_bytes();
+    let batch = batch(Some(ProducerStamp { id: producer.id, epoch: 0, first_sequence }))?;
+    let batch = batch.in_transaction().into_bytes();
     let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
     Ok(Command::AppendInTransaction {
         log,
@@ -110,6 +124,14 @@ fn command(index: u64) -> Result<Command> {
 }
 
 impl Transactions {
+    fn command(&self, index: u64) -> Result<Command> {
+        match index.checked_sub(FIRST) {
+            Some(step) => (self.step)(step),
+            None if index == 2 => Ok(Command::RaiseApplyVersion { version: APPLY_VERSION }),
+            None => Ok(Command::OpenLogs { logs: LOGS.map(|log| OpenLog::first(log, 4096)).into() }),
+        }
+    }
+
     /// Opens the machines, and applies the entries from their checkpoints up to `last`.
     fn start(&self, storage: &Arc<dyn Storage>, last: u64) -> Result<Replicas> {
         // One thread recovers both logs, so that each run has the same order of operations.
@@ -153,9 +175,9 @@ impl Transactions {
         let committed = |index: u64| {
             let plan = SplitPlan { child: CHILD, replication: Replication::Auto, logs: [LOGS[1]].into() };
             let (context, data) = command::encode(match self.split.map(|split| index.cmp(&split)) {
-                None | Some(Ordering::Less) => command(index)?,
+                None | Some(Ordering::Less) => self.command(index)?,
                 Some(Ordering::Equal) => Command::Split(plan),
-                Some(Ordering::Greater) => command(index - 1)?,
+                Some(Ordering::Greater) => self.command(index - 1)?,
             });
             let entry = Entry { index, term, context: context.into(), data, ..Entry::default() };
             Ok(Committed { index: RaftIndex(index), term: Term(term), token: None, members: None, entry })

@@ -163,10 +163,6 @@ impl File for ScannedFile {
         self.file.read_at(position, buf)
     }
 
-    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        self.file.read_cached(position, len)
-    }
-
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.file.truncate(len)
     }

@@ -1,8 +1,9 @@
 //! The object store of a run: in memory, and during the phase with faults some of its operations fail.
 //!
-//! An operation may fail before or after it took effect, as with a lost response.
+//! An operation may fail before or after it took effect, as with a lost response. A range of an object may arrive damaged.
 
 use std::future::{Future, ready};
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use tidelog_archive::{Answer, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::watch;
 
 use super::scanner::Scanner;
@@ -109,6 +111,22 @@ impl Store {
         }
     }
 
+    /// No digest covers a range, so its reader must notice a flipped bit, and zeros up to its end.
+    fn perhaps_damaged(&self, range: Bytes) -> Bytes {
+        if range.is_empty() || self.fate(FAILS_ONE_IN) == Fate::Works {
+            return range;
+        }
+        let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes = range.to_vec();
+        let rest = &mut bytes[narrow(chance.draw() % wide(range.len()))..];
+        if chance.one_in(2) {
+            rest[0] ^= 1 << (chance.draw() % 8);
+        } else {
+            rest.fill(0);
+        }
+        bytes.into()
+    }
+
     /// Carries out an operation with its fate.
     fn carry_out<'a, T: Send + 'a>(
         &self,
@@ -148,6 +166,11 @@ impl Objects for Store {
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
         self.carry_out(name, self.read_fails_one_in, || self.objects.get(name, bytes_max))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+        let answer = self.carry_out(name, self.read_fails_one_in, || self.objects.get_range(name, range));
+        Box::pin(async { Ok(self.perhaps_damaged(answer.await?)) })
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {

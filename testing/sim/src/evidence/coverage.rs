@@ -51,6 +51,7 @@ impl World {
         for (seen, count) in [
             (Seen::DamageScrubbed, running.metrics.scrub_damage.get()),
             (Seen::Buffered, running.metrics.buffered_bytes.get().min(1)),
+            (Seen::TailCached, running.metrics.tail_cache_served_bytes.get().min(1)),
             (Seen::WrittenOnce, running.metrics.written_once_bytes.get().min(1)),
             (Seen::EntriesRepaired, running.metrics.repaired_entries.get()),
             (Seen::RecoveryKept, counts.kept_frames),

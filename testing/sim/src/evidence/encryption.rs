@@ -41,7 +41,8 @@ impl World {
         if self.keys.is_none() {
             return Ok(());
         }
-        for mut command in write.entries.iter().filter_map(|entry| decode(write.group, entry).ok()?) {
+        let commands = write.entries.iter().filter_map(|entry| decode(write.group, entry).ok()?);
+        for mut command in commands.flat_map(Command::into_parts) {
             let Some((log, batch)) = batch_of(&mut command) else { continue };
             let Ok(batch) = StoredBatch::parse(batch.clone(), BatchLimits::CAP) else { continue };
             if self.oracles.encryption.salted(log, &batch)?

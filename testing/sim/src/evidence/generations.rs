@@ -1,13 +1,12 @@
 //! Tells the checkers about the generations of a channel: where their logs start and end.
 
-use tidelog_consensus::core::Committed;
 use tidelog_state::audit::{CHANGES, is_audit_log};
 use tidelog_state::channels::Channel;
-use tidelog_state::command::{Command, decode};
+use tidelog_state::command::Command;
 use tidelog_state::logs::LogCommand;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::batch::BatchHeader;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId};
 
 use super::requests::content;
 use crate::coverage::Seen;
@@ -33,15 +32,13 @@ impl World {
     }
 
     /// An entry was applied: records which log it extended.
-    pub(super) fn record_logs(&mut self, group: GroupId, committed: &Committed, outcome: &Outcome) {
+    pub(super) fn record_logs(&mut self, command: &Command, outcome: &Outcome) {
         if let Outcome::Appended { last_offset, .. } = outcome
-            && let Ok(Some(
-                Command::Append { log, .. }
-                | Command::Resume { log, .. }
-                | Command::AppendAs { log, .. }
-                | Command::AppendOnce { log, .. }
-                | Command::AppendInTransaction { log, .. },
-            )) = decode(group, &committed.entry)
+            && let Command::Append { log, .. }
+            | Command::Resume { log, .. }
+            | Command::AppendAs { log, .. }
+            | Command::AppendOnce { log, .. }
+            | Command::AppendInTransaction { log, .. } = *command
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
         } else if *outcome == Outcome::SegmentEnded {
@@ -115,7 +112,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use tidelog_state::channels::ChannelState;
-    use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, Partition};
+    use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, Partition};
 
     use super::*;
     use crate::settings::Settings;

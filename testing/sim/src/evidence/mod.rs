@@ -461,9 +461,7 @@ impl World {
         let mut outcomes = outcomes.iter();
         for committed in entries {
             // An entry of raft itself has no command, and so no outcome.
-            let mut command = decode(group, &committed.entry).ok().flatten();
-            let stored_bytes =
-                command.as_mut().and_then(encryption::batch_of).map_or(0, |(_, batch)| batch.len());
+            let command = decode(group, &committed.entry).ok().flatten();
             let outcome = command.as_ref().and_then(|_| outcomes.next());
             let outcome_hash = xxh3_64(format!("{outcome:?}").as_bytes());
             let hash = lies(&committed.entry).hash ^ committed.term.get();
@@ -472,27 +470,10 @@ impl World {
             if is_first {
                 self.record_committed(group, committed, command.as_ref())?;
             }
-            if let Some(outcome) = outcome {
-                command
-                    .iter_mut()
-                    .try_for_each(|command| self.decrypt_command(command, outcome, is_first))?;
-                self.coverage.add(Seen::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
-                if matches!(outcome, Outcome::GroupSplit { .. }) {
-                    self.disturb_split(node);
-                }
-                self.record_logs(group, committed, outcome);
-                self.record_compaction(command.as_ref(), outcome)?;
-                if let Some(command) = command.as_ref().filter(|_| is_first) {
-                    self.record_scaling(node, group, committed, command, outcome)?;
-                    self.record_removals(command, outcome, stored_bytes)?;
-                    self.disturb_keys(node, command);
-                    self.follow_directories(command, outcome);
-                    self.record_transactions(group, command, outcome)?;
-                    self.record_queues(committed, command, outcome)?;
-                    if self.backups.is_some() {
-                        self.oracles.backups.applied(command, outcome, self.schedule.now());
-                    }
-                }
+            let Some((command, outcome)) = command.zip(outcome) else { continue };
+            self.coverage.add(Seen::Bundled, u64::from(matches!(outcome, Outcome::Bundled(_))));
+            for (part, outcome) in command.into_parts().into_iter().zip(outcome.parts()) {
+                self.record_outcome(node, group, committed, part, outcome, is_first)?;
             }
         }
         if let Some((keys, handle)) =
@@ -506,6 +487,40 @@ impl World {
         let last = entries.last().map_or(0, |committed| committed.index.get());
         let fields = [("node", node.get()), ("group", group.get()), ("index", last)];
         self.trace.note(self.schedule.now(), "applied", &fields);
+        Ok(())
+    }
+
+    /// A replica has applied a command, or an append of a bundle. `is_first`: no other replica has.
+    fn record_outcome(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        committed: &Committed,
+        mut command: Command,
+        outcome: &Outcome,
+        is_first: bool,
+    ) -> Result<(), Violation> {
+        let stored_bytes = encryption::batch_of(&mut command).map_or(0, |(_, batch)| batch.len());
+        self.decrypt_command(&mut command, outcome, is_first)?;
+        self.coverage.add(Seen::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
+        if matches!(outcome, Outcome::GroupSplit { .. }) {
+            self.disturb_split(node);
+        }
+        self.record_logs(&command, outcome);
+        self.record_compaction(Some(&command), outcome)?;
+        if !is_first {
+            return Ok(());
+        }
+
+        self.record_scaling(node, group, committed, &command, outcome)?;
+        self.record_removals(&command, outcome, stored_bytes)?;
+        self.disturb_keys(node, &command);
+        self.follow_directories(&command, outcome);
+        self.record_transactions(group, &command, outcome)?;
+        self.record_queues(committed, &command, outcome)?;
+        if self.backups.is_some() {
+            self.oracles.backups.applied(&command, outcome, self.schedule.now());
+        }
         Ok(())
     }
 

@@ -101,12 +101,17 @@ impl Uploader {
 
     /// Lets clients read from the archive. Without its cache the node still serves all other records.
     pub(super) async fn open_reader(&self, storage: Arc<dyn Storage>, cache: PathBuf, predecessors: u32) {
-        let (archive, bytes) = (self.archive.clone(), self.config.cache_bytes);
+        let metrics = self.node.metrics();
+        let archive = self.archive.counting(move |bytes| {
+            metrics.archive_downloads.inc();
+            metrics.archive_downloaded_bytes.inc_by(bytes);
+        });
+        let bytes = self.config.cache_bytes;
         match self
             .blocking(async move { Ok(ArchiveReader::after(predecessors, archive, storage, cache, bytes)?) })
             .await
         {
-            Ok(reader) => self.link.set_reader(reader),
+            Ok(reader) => self.link.set_reader(reader.with_range_bytes_min(self.config.range_bytes_min)),
             Err(ReplicaError::Stopping) => {}
             Err(error) => {
                 tracing::error!(%error, "this node cannot read records from the archive until its next start");

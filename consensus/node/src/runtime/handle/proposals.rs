@@ -1,7 +1,7 @@
 //! Proposes commands, and waits for their outcomes.
 //!
-//! The commands that a caller has for one group share one look at the node's state, one waiter and one reservation. Each is
-//! still an entry of its own, with its own outcome.
+//! The commands that a caller has for one group share one look at the node's state, one waiter and one reservation. Each has
+//! its own outcome, also if it shares an entry with others (`crate::runtime::threads::bundler`).
 //!
 //! 1. [`NodeHandle::submit_all`] admits the commands, registers their waiter, and queues them for the core.
 //! 2. [`Proposals::outcomes`] waits until each has an answer.

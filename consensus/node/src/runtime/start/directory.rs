@@ -31,6 +31,7 @@ pub(super) fn engine_options(config: &NodeConfig) -> Options {
         progress: Some(config.metrics.clone()),
         clock: Some(Arc::clone(&config.clock)),
         reserve_bytes: config.tuning.reserve_bytes,
+        tail_cache_bytes: config.tuning.tail_cache_bytes,
         open_threads: config.tuning.open_threads,
         ..Options::new(config.clock.wall())
     }

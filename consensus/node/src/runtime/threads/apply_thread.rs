@@ -117,8 +117,7 @@ struct Stalled {
 /// A task that its machine has applied.
 struct Executed {
     applied: Applied,
-    /// The number and the size of its entries.
-    count: usize,
+    /// The size of its entries.
     bytes: u64,
     /// Whether one of them [leaves several voters](leaves_several_voters).
     several: bool,
@@ -130,9 +129,9 @@ impl Executed {
     fn by(machines: &mut Machines, task: ApplyTask, is_observed: bool) -> Self {
         let size = |entry: &raft::eraftpb::Entry| wide(entry.data.len().saturating_add(entry.context.len()));
         let bytes = task.entries.iter().map(|committed| size(&committed.entry)).sum();
-        let (count, several) = (task.entries.len(), task.entries.iter().any(leaves_several_voters));
+        let several = task.entries.iter().any(leaves_several_voters);
         let observed = is_observed.then(|| task.entries.clone());
-        Self { applied: machines.apply(task), count, bytes, several, observed }
+        Self { applied: machines.apply(task), bytes, several, observed }
     }
 }
 
@@ -373,8 +372,8 @@ impl ApplyThread {
 
     /// Publishes the result of a task, and answers its proposers. Uses the machine of no other data group.
     fn report(&mut self, group: GroupId, executed: Executed) {
-        let Executed { applied, count, bytes, several, observed } = executed;
-        self.state.buffering.applied(count);
+        let Executed { applied, bytes, several, observed } = executed;
+        self.state.buffering.applied(applied.outcomes.iter().map(|(_, outcome)| outcome.parts().len()).sum());
         self.bandwidth.applied(group, bytes);
         if let (Some(observer), Some(entries)) = (&self.observer, observed) {
             debug_assert!(applied.rest.len() <= entries.len(), "the rest is a part of the task");
@@ -460,7 +459,31 @@ impl ApplyThread {
         for (group, stalled) in self.state.stalled.iter_mut().filter(|(_, stalled)| stalled.again_at <= now) {
             due.push(ApplyTask { group: *group, entries: std::mem::take(&mut stalled.entries) });
         }
-        due.into_iter().for_each(|task| self.apply_now(task));
+        for task in due {
+            if self.machines.is_within_bundle(task.group) {
+                self.finish_bundle(task);
+            } else {
+                self.apply_now(task);
+            }
+        }
+    }
+
+    /// Applies only the rest of a bundle, which is the first of `entries`, so that the group can take a checkpoint. Otherwise
+    /// later bundles would use all space that becomes free, and only a checkpoint frees more.
+    fn finish_bundle(&mut self, ApplyTask { group, mut entries }: ApplyTask) {
+        let later = entries.split_off(entries.len().min(1));
+        let before = self.machines.applied(group);
+        self.apply_now(ApplyTask { group, entries });
+        if let Some(stalled) = self.state.stalled.get_mut(&group) {
+            stalled.entries.extend(later);
+        } else if self.machines.applied(group) == before {
+            // The replica is halted.
+            self.waiters.release(group, &later);
+        } else if !later.is_empty() {
+            self.state.pacer.soon(group);
+            let again_at = self.clock.now().saturating_add(STALL_RETRY_INTERVAL);
+            self.state.stalled.insert(group, Stalled { entries: later, again_at });
+        }
     }
 
     fn halt(&self, group: GroupId, error: &ReplicaError) {

@@ -313,6 +313,8 @@ impl Checkpointer {
         }
         let buffered = &self.metrics.buffered_bytes;
         buffered.inc_by(self.engine.bytes_buffered().saturating_sub(buffered.get()));
+        let served = &self.metrics.tail_cache_served_bytes;
+        served.inc_by(self.engine.tail_cache_served_bytes().saturating_sub(served.get()));
         self.metrics.set_recovered(self.engine.recovery_counts());
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));

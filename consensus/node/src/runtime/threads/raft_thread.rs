@@ -32,6 +32,7 @@ use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 
 use super::apply_queue::{ApplyBox, ApplyInput};
+use super::bundler::Bundler;
 use super::checkpointer::CheckpointerInput;
 use super::combining_queue::{Worked, Worker};
 use super::deferred::{Last, Peers, Rest, send};
@@ -53,6 +54,7 @@ const TICKS_MADE_UP_MAX: u32 = 4;
 pub(in crate::runtime) struct RaftThread {
     pub(in crate::runtime) core: NodeCore,
     pub(in crate::runtime) inbox: Arc<Inbox>,
+    pub(in crate::runtime) bundler: Bundler,
     pub(in crate::runtime) writer: ToWriter,
     pub(in crate::runtime) apply: Arc<ApplyBox>,
     pub(in crate::runtime) checkpointer: Sender<CheckpointerInput>,
@@ -93,6 +95,7 @@ impl Worker<Input> for EffectExecutor {
     type After = Rest;
 
     fn work(&mut self, inputs: &mut Vec<Input>) -> Self::After {
+        self.thread.bundler.bundle(inputs);
         let mut changed = false;
         while !inputs.is_empty() {
             let some = inputs.len().min(FEED_MAX);

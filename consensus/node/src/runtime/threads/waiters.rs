@@ -2,6 +2,7 @@
 //!
 //! 1. A waiter is registered before its proposals reach the core, so no answer comes too early.
 //! 2. For each token, apply answers with an outcome, or the core with an error.
+//!    The answer to a [bundle](super::bundler) is one for each of its appends.
 //! 3. The waiter is removed exactly once: with its last answer, or when the time limit of the caller ends.
 //!
 //! [`Waiters::admit`] limits the number of waiting appends. Under overload this bounds latency and
@@ -48,6 +49,8 @@ pub(in crate::runtime) struct Waiters {
 struct State {
     /// By their first token.
     waiting: BTreeMap<Token, Waiter>,
+    /// The bundles that have no answer.
+    bundles: BTreeMap<Token, Bundle>,
     /// Number of tokens without an answer.
     open: usize,
     /// Number of outcomes so far.
@@ -55,6 +58,13 @@ struct State {
     /// When the rate was last measured, and the number of outcomes at that time.
     measured: (Duration, u64),
     per_second: u64,
+}
+
+#[derive(Debug)]
+struct Bundle {
+    group: GroupId,
+    /// Those of its appends. Their waiters may have left.
+    tokens: Vec<Token>,
 }
 
 #[derive(Debug)]
@@ -115,8 +125,25 @@ impl State {
         Err(self.busy(group))
     }
 
+    /// Stores the answer to a proposal or to a bundle. Adds the waiters that have all answers now to `complete`.
+    fn answer(&mut self, token: Token, reply: Reply, complete: &mut Vec<Waiter>) {
+        match (self.bundles.remove(&token).map(|bundle| bundle.tokens), reply) {
+            (None, reply) => complete.extend(self.answer_one(token, reply)),
+            (Some(tokens), Reply::Outcome(Outcome::Bundled(outcomes))) => {
+                debug_assert_eq!(tokens.len(), outcomes.len(), "one outcome for each append");
+                for (token, outcome) in tokens.into_iter().zip(outcomes) {
+                    complete.extend(self.answer_one(token, Reply::Outcome(outcome)));
+                }
+            }
+            (Some(tokens), for_all) => {
+                complete
+                    .extend(tokens.into_iter().filter_map(|token| self.answer_one(token, for_all.clone())));
+            }
+        }
+    }
+
     /// Stores the first answer to `token`. Returns its waiter if that has all answers now.
-    fn answer(&mut self, token: Token, reply: Reply) -> Option<Waiter> {
+    fn answer_one(&mut self, token: Token, reply: Reply) -> Option<Waiter> {
         let (&first, waiter) = self.waiting.range_mut(..=token).next_back()?;
         let place = waiter.replies.get_mut(narrow(token.0 - first.0)).filter(|place| place.is_none())?;
         *place = Some(reply);
@@ -174,18 +201,39 @@ impl Waiters {
         (first, replies)
     }
 
+    /// A new token for the entry that has the proposals of these `tokens`, in this order.
+    pub(super) fn bundle(&self, group: GroupId, tokens: Vec<Token>) -> Token {
+        let token = self.token();
+        locked(&self.state).bundles.insert(token, Bundle { group, tokens });
+        token
+    }
+
+    /// Removes the bundles that all callers have left, and returns their tokens.
+    pub(super) fn take_abandoned_bundles(&self) -> Vec<(GroupId, Token)> {
+        let State { waiting, bundles, .. } = &mut *locked(&self.state);
+        let is_awaited = |token: &Token| {
+            let nearest = waiting.range(..=token).next_back();
+            nearest.is_some_and(|(first, waiter)| narrow(token.0 - first.0) < waiter.replies.len())
+        };
+        let abandoned = bundles.extract_if(.., |_, bundle| !bundle.tokens.iter().any(is_awaited));
+        abandoned.map(|(token, bundle)| (bundle.group, token)).collect()
+    }
+
     /// Answers `token`, if somebody still waits for it.
     pub(in crate::runtime) fn complete(&self, token: Token, reply: Reply) {
-        let waiter = locked(&self.state).answer(token, reply);
-        waiter.into_iter().for_each(Waiter::wake);
+        let mut complete = Vec::new();
+        locked(&self.state).answer(token, reply, &mut complete);
+        complete.into_iter().for_each(Waiter::wake);
     }
 
     /// Answers the tokens of these outcomes. Takes the lock only once.
     pub(super) fn complete_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
         let mut state = locked(&self.state);
-        state.outcomes += wide(outcomes.len());
-        let answer = |(token, outcome)| state.answer(token, Reply::Outcome(outcome));
-        let complete: Vec<_> = outcomes.into_iter().filter_map(answer).collect();
+        let mut complete = Vec::new();
+        for (token, outcome) in outcomes {
+            state.outcomes += wide(outcome.parts().len());
+            state.answer(token, Reply::Outcome(outcome), &mut complete);
+        }
         drop(state);
         complete.into_iter().for_each(Waiter::wake);
     }
@@ -221,7 +269,9 @@ impl Waiters {
     /// Removes all waiters. Each caller gets [`ProposeError::MayHaveCommitted`] for its group.
     pub(in crate::runtime) fn give_up(&self) {
         let mut state = locked(&self.state);
-        (state.waiting, state.open) = (BTreeMap::new(), 0);
+        state.waiting.clear();
+        state.bundles.clear();
+        state.open = 0;
     }
 }
 

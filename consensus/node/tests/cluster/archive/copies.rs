@@ -31,4 +31,6 @@ async fn a_new_replica_copies_only_the_local_records_and_reads_the_others_from_t
         values.extend(read.batches.into_iter().flat_map(values_of));
     }
     assert_eq!(values[..95], written[..95]);
+    let downloaded = node.metrics().archive_downloaded_bytes.get();
+    assert!(downloaded > 250_000, "the metric has {downloaded} bytes");
 }

@@ -28,6 +28,7 @@ impl Done {
                 }
                 Command::Meta(command) => assert_eq!(catalogue.apply(command), Outcome::Noted),
                 Command::Append { .. }
+                | Command::Bundle { .. }
                 | Command::AppendAs { .. }
                 | Command::AppendOnce { .. }
                 | Command::Resume { .. }

@@ -16,7 +16,7 @@ fn each_sample_keeps_its_apply_version_also_with_a_cause() {
         mirrors::golden(),
     ]
     .concat();
-    let third = [settings::golden(), events::golden_of_audit()].concat();
+    let third = [settings::golden(), events::golden_of_audit(), bundles::golden()].concat();
     for (version, samples) in [(1, golden_of_first_release()), (2, second), (3, third)] {
         for (name, _, command) in samples {
             assert_eq!(command.since(), version, "{name}");

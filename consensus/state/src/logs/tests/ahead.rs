@@ -9,6 +9,7 @@ use tidelog_testkit::sized;
 use tidelog_wire::ids::{NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
+use super::bundles::bundle;
 use super::owners;
 use crate::command::{Command, Owner};
 use crate::logs::command::LogCommand;
@@ -88,6 +89,7 @@ fn anything_but_a_certainly_new_batch_ends_what_is_written_ahead() {
         ("a trim", of_log(1, LogCommand::SetLogStart { start: Offset(2) })),
         ("the first batch of a transactional producer", test_transactions::append(log(1), &permit(8, 10), 0)),
         ("the end of a transaction", finish(&permit(8, 10), Committed)),
+        ("a bundle with this log", bundle(&[plain(2, 1, 9), plain(1, 1, 9)])),
         ("a batch that needs the next segment", plain(1, 95, 9)),
         ("the end of the segment", of_log(1, LogCommand::EndSegment { base: Offset(0) })),
     ] {
@@ -100,6 +102,7 @@ fn cursors_and_other_logs_do_not_end_what_is_written_ahead() {
     for (what, between) in [
         ("a cursor", of_log(1, LogCommand::SetCursor { name: "audit".to_owned(), offset: Offset(1) })),
         ("a batch of another log", plain(2, 1, 9)),
+        ("a bundle of other logs", bundle(&[plain(2, 1, 9), plain(3, 1, 9)])),
         ("a transaction in another log", test_transactions::append(log(2), &permit(8, 10), 0)),
         ("a trim of another log", of_log(2, LogCommand::SetLogStart { start: Offset(0) })),
     ] {

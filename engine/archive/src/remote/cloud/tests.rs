@@ -107,6 +107,20 @@ async fn a_long_object_is_refused_before_it_is_read() {
 }
 
 #[tokio::test]
+async fn a_range_is_used_only_if_the_server_has_sent_that_range() {
+    let part =
+        |range: &str, body| answer(&format!("206 Partial Content\r\ncontent-range: bytes {range}/9"), body);
+    let cloud = bucket(vec![part("0-3", "some"), part("5-8", "data")]).await;
+    assert_eq!(cloud.get_range("x", 5..9).await, Ok(Bytes::from_static(b"data")));
+
+    // After these two, the reader downloads the whole piece.
+    for no_range in [refusal("416 Range Not Satisfiable", "InvalidRange"), answer("200 OK", "some data")] {
+        let cloud = bucket(vec![no_range]).await;
+        assert!(matches!(cloud.get_range("x", 5..9).await, Err(ObjectError::Rejected { .. })));
+    }
+}
+
+#[tokio::test]
 async fn removing_a_missing_object_succeeds() {
     let answers = || {
         vec![

@@ -24,7 +24,7 @@ use crate::log::error::ReadError;
 use crate::log::segments::Segment;
 use crate::log::shared::{LogShared, View};
 use crate::segment;
-use crate::segment::batches::{READ_BYTES_MIN, Span, Taken, read_batches, take_batches};
+use crate::segment::batches::{Span, Taken, read_batches};
 use crate::segment::state::SegmentState;
 use crate::segment::stored::BatchFacts;
 use crate::storage::io_errors::is_refusal;
@@ -34,8 +34,6 @@ use crate::transactions::{LogTransactions, Outcomes};
 
 /// Limit of bytes returned by one read, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 32 << 20;
-/// Limit of bytes for [`LogReader::read_cached`]. It bounds the time for which the calling thread copies and verifies.
-const CACHED_BYTES_MAX: usize = 64 << 10;
 
 /// A handle for reading a log. Clones are cheap, and any thread may use them.
 #[derive(Clone, Debug)]
@@ -226,55 +224,42 @@ impl LogReader {
     /// # Errors
     /// As [`LogReader::read`].
     pub fn read_mut(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches<BytesMut>, ReadError> {
-        self.noted(from, self.read_above(|view| view.start, from, max_bytes))
-    }
-
-    /// As [`LogReader::read_mut`], for a thread that must not wait for the disk.
-    ///
-    /// It serves a reader that follows the log: an earlier read has ended at `from`, at most 64 KiB of the active segment come
-    /// after that, and the page cache has them. In all other cases, and after any problem, it returns `None` and has
-    /// changed nothing. Call [`LogReader::read_mut`] then.
-    #[must_use]
-    pub fn read_cached(&self, from: Offset, max_bytes: usize) -> Option<ReadBatches<BytesMut>> {
-        let (segment, limit) = {
-            let mut view = self.shared.view();
-            self.shared.not_ended(&view).ok()?;
-            let limit = view.end_for(self.visible);
-            if from == limit && from >= view.start {
-                return Some(ReadBatches { batches: Vec::new(), next: from });
-            }
-            (view.segment_for(from).filter(|_| (view.start..limit).contains(&from))?, limit)
-        };
-        let position = self.shared.hints.take(from, segment.base)?;
-        let taken = self.take_cached(&segment, position, Span { from, limit, max_bytes });
-        let read = taken.and_then(|taken| {
-            let next = taken.next.filter(|_| !taken.batches.is_empty())?;
-            Some(self.taken(&segment, taken, next))
-        });
-        match &read {
-            Some(read) => self.shared.refusals.end(&(from..read.next)),
-            None => self.shared.hints.put(Hint { offset: from, base: segment.base, position }),
+        let read = self.noted(from, self.read_above(|view| view.start, from, max_bytes))?;
+        if read.next >= self.end() {
+            self.shared.follow();
         }
-        read
+        Ok(read)
     }
 
-    /// As [`LogReader::take`]. Nothing replaces or deletes an active segment, so this thread will hardly be the one that closes
-    /// a deleted file.
-    fn take_cached(&self, segment: &Segment, position: Position, span: Span) -> Option<Taken> {
-        let (state, end, end_position) = {
-            let facts = segment.facts();
-            (facts.state, facts.end, facts.end_position)
-        };
-        let len = narrow(end_position.get().checked_sub(position.get())?);
-        if state != SegmentState::Active
-            || len > CACHED_BYTES_MAX
-            || self.shared.damage_at(span.from).is_some()
-        {
+    /// As [`LogReader::read`], for a thread that must not wait for the disk. It touches no file, and copies no batch.
+    ///
+    /// It serves a reader that keeps up with the active segment, if the engine has a
+    /// [tail cache](crate::directory::Options::tail_cache_bytes). In all other cases, and after any problem, it returns `None`.
+    /// Call [`LogReader::read`] then.
+    #[must_use]
+    pub fn read_cached(&self, from: Offset, max_bytes: usize) -> Option<ReadBatches> {
+        let mut view = self.shared.view();
+        self.shared.not_ended(&view).ok()?;
+        let limit = view.end_for(self.visible);
+        if !(view.start..=limit).contains(&from) {
             return None;
         }
-        let open = self.shared.core.open_files.get((self.shared.id, segment.base), self.shared.session)?;
-        let bytes = open.file.read_cached(position, len.min(span.max_bytes.max(READ_BYTES_MIN)))?;
-        Some(take_batches(bytes, position, self.shared.tag, Span { limit: span.limit.min(end), ..span }))
+        if from == limit {
+            self.shared.follow();
+            return Some(ReadBatches { batches: Vec::new(), next: from });
+        }
+        let segment = view.segment_for(from)?;
+        drop(view);
+
+        // Compaction may have removed records from a sealed segment.
+        let is_active = segment.facts().state == SegmentState::Active;
+        if !is_active || self.shared.damage_at(from).is_some() {
+            return None;
+        }
+        let span = Span { from, limit, max_bytes: max_bytes.min(READ_BYTES_MAX) };
+        let read = self.shared.core.tail_cache.read(self.shared.session, span)?;
+        self.shared.follow();
+        Some(read)
     }
 
     /// As [`LogReader::read`], also before the log start if a segment still has `from`.
@@ -423,6 +408,7 @@ impl LogReader {
     /// thread continues only after the callback returns, so the callback should only wake another
     /// thread. Dropping the subscription cancels it.
     pub fn on_advance(&self, offset: Offset, callback: Box<dyn FnOnce() + Send>) -> Subscription {
+        self.shared.follow();
         let subscription = self.shared.watch.register(self.visible, offset, callback);
         self.shared.watch.advanced(self.visible, self.end());
         subscription

@@ -215,14 +215,6 @@ impl File for BufferedFile {
         Ok(joined(self.file.read(position, len - tail.len())?, &tail))
     }
 
-    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        let tail = self.tail(position, len).ok()?;
-        if tail.len() == len {
-            return Some(tail);
-        }
-        Some(joined(self.file.read_cached(position, len - tail.len())?, &tail))
-    }
-
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
         self.file.write_at(position, parts)
     }

@@ -453,6 +453,7 @@ impl LogWriter {
         }
         debug_assert!(self.append_time <= last.header.append_time, "the append time never falls");
         self.append_time = last.header.append_time;
+        self.shared.core.tail_cache.add(self.shared.session, &self.shared.following, planned);
         let mut view = self.shared.view();
         if view.start == view.end
             && planned.first().is_some_and(|first| (view.end..first.batch.end()).contains(&self.next_start))

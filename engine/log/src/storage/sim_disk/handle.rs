@@ -85,10 +85,6 @@ impl File for SimFile {
         Ok(())
     }
 
-    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        self.read(position, len).ok()
-    }
-
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
         let bytes = parts.concat();
         let mut state = self.writable()?;

@@ -108,10 +108,6 @@ impl File for WatchedFile {
         during("read a file", || self.0.read(position, len))
     }
 
-    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        during("read a file", || self.0.read_cached(position, len))
-    }
-
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
         during("write a file", || self.0.write_at(position, parts))
     }

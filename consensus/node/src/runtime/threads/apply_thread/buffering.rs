@@ -24,7 +24,7 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct Buffering {
     limits: WriteBuffers,
-    /// When the interval began, and the entries that were applied in it.
+    /// When the interval began, and the entries that were applied in it. Each append of a bundle counts as one.
     since: Duration,
     entries: usize,
 }
@@ -57,7 +57,7 @@ impl ApplyThread {
             if self.machines.has_buffers(group) {
                 buffered.push((group, ()));
             } else {
-                self.flushed(group, None);
+                worst = worst.max(self.flushed(group, None));
             }
         }
         self.in_parallel(
@@ -96,6 +96,7 @@ impl ApplyThread {
                 self.halt(group, &error.into());
                 self.drop_stalled(group);
             }
+            None if self.machines.is_within_bundle(group) => return Flushed::NotYet,
             None => {}
         }
         Flushed::Done
@@ -107,6 +108,6 @@ impl ApplyThread {
 pub(super) enum Flushed {
     /// They are written, or the replica is halted.
     Done,
-    /// One waits for disk space or a file descriptor. The group takes no checkpoint meanwhile.
+    /// One of them, or the rest of a bundle, waits for disk space or a file descriptor. The group takes no checkpoint meanwhile.
     NotYet,
 }

@@ -11,17 +11,20 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_state::checkpoint::{CheckpointJob, EarlySync};
-use tidelog_state::command::{self, Command};
-use tidelog_state::logs::LogCommand;
+use tidelog_state::command::{self, BundledAppend, Command};
+use tidelog_state::logs::{LogCommand, OpenLog};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{NodeId, Offset, RaftIndex, ReplicaId, TimestampMs};
+use tidelog_state::versions::BUNDLES_VERSION;
+use tidelog_wire::ids::{NodeId, Offset, Partition, RaftIndex, ReplicaId, TimestampMs};
 
 use super::super::waiters::Reply;
 use super::buffering::INTERVAL;
 use super::*;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::fatal::Fatal;
-use crate::runtime::one_log::{GROUP, LOG, append, append_by, append_of, machines_with_a_batch};
+use crate::runtime::one_log::{
+    GROUP, LOG, append, append_by, append_of, batch, committed, machines_with_a_batch,
+};
 use crate::runtime::one_node::executor;
 
 /// A clock that a test sets.
@@ -157,6 +160,42 @@ fn a_group_continues_by_itself_once_a_full_disk_has_free_space() {
     world.apply(6);
     assert_eq!(world.applied(), RaftIndex(6));
     assert_eq!(world.thread.machines.readers().reader(LOG).unwrap().end(), Offset(4));
+}
+
+/// An entry with a batch of 4 KiB for each of `logs`.
+fn bundle(index: u64, logs: &[LogId]) -> Committed {
+    let batch = batch(&[7; 4_000], None);
+    let batch_bytes = u32::try_from(batch.len()).unwrap();
+    let append =
+        |log: &LogId| BundledAppend { log: *log, append_time: TimestampMs(1), owner: None, batch_bytes };
+    let (appends, batches) = (logs.iter().map(append).collect(), batch.repeat(logs.len()).into());
+    committed(index, Command::Bundle { appends, batches })
+}
+
+/// Regression: apply gave each free byte to the next bundle, and stopped within it. So the group never took the checkpoint that
+/// frees space.
+#[test]
+fn a_group_takes_a_checkpoint_between_two_bundles_that_wait_for_space() {
+    let mut world = World::new();
+    let logs: Vec<_> = (1..=8).map(|partition| LogId { partition: Partition(partition), ..LOG }).collect();
+    let open = Command::OpenLogs { logs: logs.iter().map(|log| OpenLog::first(*log, 1 << 20)).collect() };
+    let raise = Command::RaiseApplyVersion { version: BUNDLES_VERSION };
+    let entries = vec![committed(4, raise), committed(5, open), bundle(6, &logs)];
+    world.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries }));
+
+    world.disk.set_free_bytes(16 << 10);
+    let entries = (7..=9).map(|index| bundle(index, &logs)).collect();
+    world.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries }));
+    assert!(world.thread.machines.is_within_bundle(GROUP));
+
+    world.disk.set_free_bytes(36 << 10);
+    world.later();
+    assert_eq!(world.applied(), RaftIndex(7));
+    assert!(world.begin_checkpoint().is_some());
+
+    world.disk.set_free_bytes(1 << 30);
+    world.later();
+    assert_eq!(world.applied(), RaftIndex(9));
 }
 
 /// Only a full disk is temporary.
