@@ -1,7 +1,7 @@
 //! The next steps towards equal shares. `docs/design/balance.md` has the reasons.
 //!
 //! 1. Choose other leaders. That copies nothing.
-//! 2. Halve each large group that should move. Nothing moves before these splits are done.
+//! 2. Halve large groups that should move, but only as many as the balance needs. Nothing moves before these splits are done.
 //! 3. Move replicas, within the rules for zones, and only to disks with space.
 //! 4. If none of that helps, split off the parts that would.
 //! 5. If all voters of a busy group lead too much, move a replica to a node that can lead it.
@@ -9,6 +9,7 @@
 //! A step needs a node beyond its tolerance, and must lower the cost of [`super::shares`]. So with the same loads the steps end, and
 //! a balanced cluster moves nothing. Running moves count as done, so any leader can continue from the catalogue.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_state::cluster::{Replication, Want};
@@ -23,7 +24,7 @@ use super::removal::voters_of;
 use super::round::Round;
 use super::shares::{Group, MEAN, Part};
 
-/// A heavier group is halved before it moves.
+/// A heavier group is halved before it moves, unless the balance is possible without that.
 const MOVED_WEIGHT_MAX: i64 = MEAN * 2 / 5;
 /// No split for the balance gives the cluster more groups with logs for each node.
 const GROUPS_PER_NODE_MAX: usize = 12;
@@ -35,6 +36,8 @@ const HALVINGS_MAX: usize = 5;
 pub(super) const FREE_PERCENT_MIN: u64 = 10;
 /// How often one round looks at the leader of each group.
 const SWEEPS_MAX: usize = 4;
+/// How often a trial looks at each group for a move.
+const TRIAL_SWEEPS_MAX: usize = 16;
 /// Nodes store three times what they lead. This factor makes the squares of both comparable.
 const LEADER_FACTOR: i64 = 9;
 
@@ -233,18 +236,25 @@ impl Round<'_> {
         has_changed
     }
 
-    fn shift_replicas(&mut self) {
-        let shift_of = |round: &Self, id: GroupId| {
-            round.shares.groups.get(&id).and_then(|group| round.replica_shift(group, &group.whole))
-        };
-        let groups = self.resting.iter().filter(|id| self.is_intact(**id)).chain(&self.changing);
+    fn shift_of_whole(&self, id: GroupId) -> Option<Shift> {
+        self.shares.groups.get(&id).and_then(|group| self.replica_shift(group, &group.whole))
+    }
+
+    /// Those of the `groups` that should move, the best one first. Also returns the highest cost that is worth a move now.
+    fn ranked_moves<'g>(&self, groups: impl Iterator<Item = &'g GroupId>) -> (Vec<GroupId>, i64) {
         let ranked: BTreeSet<(Shift, GroupId)> =
-            groups.filter_map(|id| Some((shift_of(self, *id)?, *id))).collect();
+            groups.filter_map(|id| Some((self.shift_of_whole(*id)?, *id))).collect();
         // A much smaller gain waits for the best one, even if that group is busy. It is often needless afterwards.
         let enough = ranked.first().map_or(0, |(best, _)| best.stored / 3);
-        for (_, group) in ranked {
+        (ranked.into_iter().map(|(_, id)| id).collect(), enough)
+    }
+
+    fn shift_replicas(&mut self) {
+        let groups = self.resting.iter().filter(|id| self.is_intact(**id)).chain(&self.changing);
+        let (ranked, enough) = self.ranked_moves(groups);
+        for group in ranked {
             if self.may_copy(group)
-                && let Some(Shift { stored, copy: Some((from, to)), leader, .. }) = shift_of(self, group)
+                && let Some(Shift { stored, copy: Some((from, to)), leader, .. }) = self.shift_of_whole(group)
                 && stored <= enough
             {
                 if self.catalogue.supports_balance() {
@@ -332,9 +342,44 @@ impl Round<'_> {
             (should_move(&group.whole) || should_move(&half) || parts.any(|part| should_move(&part)))
                 .then_some((id, half))
         });
-        for (group, half) in halves.take(self.changes_left()).collect::<Vec<_>>() {
-            self.split_off(group, &half);
+        let mut halves: Vec<(GroupId, Part)> = halves.collect();
+        halves.sort_by_key(|(_, half)| Reverse(half.weight.iter().sum::<i64>()));
+
+        // Groups never merge, so each needless split costs for ever.
+        let counts: Vec<usize> = (0..halves.len()).collect();
+        let needed = counts.partition_point(|count| !self.moves_suffice(halves.iter().take(*count)));
+        for (group, half) in halves.iter().take(needed.min(self.changes_left())) {
+            self.split_off(*group, half);
         }
+    }
+
+    /// Whether moves of whole groups would balance what the nodes store, after these `splits`. Tries that on a copy.
+    fn moves_suffice<'p>(&self, splits: impl Iterator<Item = &'p (GroupId, Part)>) -> bool {
+        let mut trial = self.clone();
+        splits.for_each(|(group, part)| trial.shares.assume_split(*group, part));
+        for _ in 0..TRIAL_SWEEPS_MAX {
+            if !trial.assume_best_moves() {
+                break;
+            }
+        }
+        trial.shares.stored.is_balanced()
+    }
+
+    /// Counts the moves that [`Round::shift_replicas`] would begin as done. Returns whether there are any.
+    fn assume_best_moves(&mut self) -> bool {
+        let intact = self.shares.groups.keys().filter(|id| self.is_intact(**id));
+        let (ranked, enough) = self.ranked_moves(intact);
+        let mut has_moved = false;
+        for group in ranked {
+            if let Some(Shift { stored, copy: Some((from, to)), leader, .. }) = self.shift_of_whole(group)
+                && stored <= enough
+            {
+                self.shares.assume_move(group, from, to);
+                self.shares.set_leader(group, leader);
+                has_moved = true;
+            }
+        }
+        has_moved
     }
 
     /// Splits off the parts for which there is a `shift`. A later round makes it.

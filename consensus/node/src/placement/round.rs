@@ -18,6 +18,7 @@ use super::shares::Shares;
 /// Copies that one leader sends at a time. It can send three, and a voter that lags may need one.
 const COPIES_PER_LEADER_MAX: usize = 2;
 
+#[derive(Clone)]
 pub(super) struct Round<'a> {
     pub catalogue: &'a Catalogue,
     pub loads: &'a Loads,

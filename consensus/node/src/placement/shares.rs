@@ -332,6 +332,25 @@ impl Shares {
         }
     }
 
+    /// Counts the move of a voter of `group` as done.
+    pub(super) fn assume_move(&mut self, group: GroupId, from: NodeId, to: NodeId) {
+        self.remove_replica(group, from);
+        self.add_replica(group, to);
+        let Some(Group { nodes, voters, .. }) = self.groups.get_mut(&group) else { return };
+        nodes.iter_mut().chain(voters).filter(|node| **node == from).for_each(|node| *node = to);
+    }
+
+    /// Counts the split of `group` as done. The `part` gets a group with an unused id.
+    pub(super) fn assume_split(&mut self, group: GroupId, part: &Part) {
+        let Some(parent) = self.groups.get_mut(&group) else { return };
+        let child = Group { whole: part.clone(), ..parent.clone() };
+        let stays = |log: &&Log| part.logs.binary_search_by_key(&log.id, |moved| moved.id).is_err();
+        parent.whole = self.measures.part(parent.whole.logs.iter().filter(stays).copied().collect());
+
+        let last = self.groups.last_key_value().map_or(group, |(last, _)| *last);
+        self.groups.insert(GroupId(last.get().saturating_add(1)), child);
+    }
+
     pub(super) fn set_leader(&mut self, group: GroupId, to: NodeId) {
         if let Some(known) = self.groups.get_mut(&group)
             && let Some(from) = known.leader.replace(to)

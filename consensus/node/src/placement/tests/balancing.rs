@@ -251,6 +251,21 @@ fn a_topic_follows_the_cluster_from_three_nodes_to_nine_and_to_five() {
     }
 }
 
+/// Regression: one added node turned 4 raft groups into 17, for 153 KiB of records.
+#[test]
+fn added_nodes_split_only_as_many_groups_as_their_shares_need() {
+    for (nodes, groups_max) in [(4, 4), (5, 12), (6, 12)] {
+        let mut cluster = Cluster::new("", 3);
+        let topic = cluster.create(72, None, |_| (2_000, 0));
+        cluster.join(3..nodes);
+        cluster.settle();
+
+        cluster.expect_spread(topic);
+        let groups = BTreeSet::from_iter(&cluster.catalogue().channel_of(topic).unwrap().groups).len();
+        assert!(groups <= groups_max, "{groups} groups for {nodes} nodes");
+    }
+}
+
 #[test]
 fn a_new_topic_uses_all_nodes_and_each_partition_three_zones() {
     for first_nodes in [3, 9] {
