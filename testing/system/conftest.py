@@ -40,11 +40,18 @@ OPTIONS = {
     "--backlog": (int, "queue-speed: the records in each system"),
     "--idle": (float, "queue-speed: the share of a core below which a system is idle"),
     "--records": (int, "queue-delays: how many"),
-    "--rate": (int, "queue-delays, mirror-speed: the records that become due each second"),
+    "--rate": (int, "queue-delays, mirror-speed, the long run of compare: the records that become due each second"),
     "--lead-seconds": (int, "queue-delays: the time until the first record is due"),
     "--partitions": (int, "monitoring-cost, mirror-speed: how many"),
     "--channels": (int, "monitoring-cost, mirror-speed: how many"),
     "--groups": (int, "monitoring-cost: how many consumer groups"),
+    "--parts": (str, "compare: some of writes,reads,latency,long"),
+    "--loads": (str, "compare: only these loads of `tidelog bench kafka`, separated by commas"),
+    "--listeners": (str, "compare: some of plaintext,tls"),
+    "--brokers": (str, "compare: some of kafka,kafka-fsync,tidelog"),
+    "--warm-ups": (int, "compare: the most rounds in which Kafka warms up for one load; 12 can show that it is steady"),
+    "--long-seconds": (int, "compare: how long the run with retention lasts on each broker"),
+    "--out": (path, "compare: the folder for the report and the charts"),
 }
 
 

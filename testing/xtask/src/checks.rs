@@ -103,6 +103,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("search-speed").needs(&[debian::PYTHON, debian::KCAT]),
         Step::task("encryption-speed").needs(&[debian::PYTHON, debian::KCAT]),
         Step::task("mirror-speed").needs(PYTHON),
+        Step::new("compare", "compare --rounds 1 --seconds 2 --warm-ups 1 --long-seconds 60").needs(JAVA),
         Step::task("request-cost").needs(&[debian::PYTHON, debian::VALGRIND]),
         Step::task("serial-share").needs(&[debian::PYTHON, debian::PERF]),
         Step::task("quotas").needs(JAVA),

@@ -31,6 +31,8 @@ enum Kind {
     Isolated(u8),
     /// Tests whose limits hold only for a release build.
     Measurement,
+    /// A measurement for readers, with the build that they get in our packages.
+    Comparison,
     /// Tests of the files of `cargo xtask package`.
     Packages,
     /// A module of Python that is no test.
@@ -91,6 +93,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("quotas", Kind::Measurement, "kafka/test_quotas.py", "check that quotas hold within 10 %"),
     task("memory", Kind::Measurement, "kafka/test_memory.py", "hold 10,000 connections and 60 consumers in 512 MiB"),
     task("monitoring-cost", Kind::Measurement, "monitoring/test_cost.py", "watch 10,000 partitions"),
+    task("compare", Kind::Comparison, "compare", "measure beside Apache Kafka, and draw the chart: --parts, --rounds, --seconds"),
     task("package-check", Kind::Packages, "package", "install and run the packages and the image"),
     task("release-sample", Kind::Module, "release.sample", "record a release: its data, and checksums of golden files"),
 ];
@@ -108,6 +111,7 @@ impl Task {
             (Some(programs), _) => programs,
             (None, Kind::Packages) => workspace.target.join(steps::PACKAGES),
             (None, Kind::Measurement) => steps::optimized(workspace, "release")?,
+            (None, Kind::Comparison) => steps::optimized(workspace, "dist")?,
             (None, _) => steps::build(workspace).map(|()| workspace.target.join("debug"))?,
         };
         let python = python(workspace, name)?;
@@ -122,7 +126,7 @@ impl Task {
             paths.replace(' ', " testing/system/")
         );
         let line = match kind {
-            Kind::Serial | Kind::Measurement | Kind::Packages => pytest,
+            Kind::Serial | Kind::Measurement | Kind::Comparison | Kind::Packages => pytest,
             Kind::Parallel(count) | Kind::Isolated(count) => {
                 format!("{pytest} -n{count} --maxschedchunk=1 --capture=fd -raP")
             }

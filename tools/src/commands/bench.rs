@@ -49,7 +49,7 @@ pub(crate) enum Bench {
     /// times, and at the end it reads all acknowledged records. Exits with 1 if a record is lost,
     /// duplicated, changed or out of order.
     Failover(failover::Failover),
-    /// Measures the write throughput of any Kafka brokers, and compares clusters.
+    /// Measures writes, reads and end-to-end latency of any Kafka brokers, and compares clusters.
     ///
     /// Needs no profile. For TLS and SASL, use --command-config. Idempotent producers send records of 1 KiB
     /// with acks=all. Each round has a new topic, which the command deletes again. A round fails after
@@ -59,6 +59,11 @@ pub(crate) enum Bench {
     /// Loads: `single` has one producer with one record in flight, and `services` has 64 of them. `keyed`
     /// writes batches of one record to 200 partitions, `spread` batches of 15 records to 100 partitions,
     /// and `large` batches of 960 records to 4 partitions.
+    ///
+    /// Only with --loads: `replay-single`, `replay-spread` and `replay-large` read batches of 1, 15 and 960
+    /// records. `latency`, `fan-out` and `lagging` write at a fixed rate, and measure the time from when a
+    /// record was due until a consumer has it. `fan-out` has 100 consumers. In `lagging`, further consumers
+    /// read old records.
     Kafka(kafka::Kafka),
     /// Measures the latency from a producer to a consumer, and to the acknowledgement, at a fixed rate.
     ///

@@ -74,6 +74,23 @@ fn bench_kafka_runs_all_loads_draws_a_chart_and_deletes_only_its_topics() {
 }
 
 #[test]
+fn bench_kafka_reads_what_it_has_written_to_a_real_node() {
+    let cluster = Cluster::of(1);
+    let line =
+        "--servers BROKER --loads replay-single,fan-out,lagging --rounds 1 --requests 6 --lag-seconds 0";
+
+    let done = output(&mut bench_kafka(&cluster, line));
+
+    assert!(done.status.success(), "{}{}", String::from_utf8_lossy(&done.stderr), cluster.logs());
+    let report: Value = serde_json::from_slice(&done.stdout).unwrap();
+    // Each fetch of the replay gets all 7 batches of each of the 8 producers of its partition.
+    assert_eq!(number(&report, "/rounds/0/records"), 4 * 6 * 7 * 8, "{report}");
+    assert_eq!(number(&report, "/rounds/1/records"), 100 * 6, "{report}");
+    assert_eq!(number(&report, "/rounds/2/records"), 4 * 6 * 20, "{report}");
+    wait_for_channels(&cluster, 0);
+}
+
+#[test]
 fn bench_kafka_logs_in_over_tls_with_the_properties_of_librdkafka_and_of_java() {
     let cluster = Cluster::with(1, &["--kafka-tls"]);
     let password = cluster.dir().join("password");

@@ -1,5 +1,5 @@
-//! `tidelog bench kafka`: measures the rate of acknowledged writes of any Kafka brokers, and compares
-//! clusters.
+//! `tidelog bench kafka`: measures writes, reads and end-to-end latency of any Kafka brokers, and
+//! compares clusters.
 //!
 //! 1. It connects to each broker of each cluster, so that a wrong address or password costs no time.
 //!    `tidelog_kafka_client` has the connections, with TLS and SASL.
@@ -8,15 +8,17 @@
 //! 3. Each round has a new topic, see `topic`. It counts only if the brokers have exactly the acknowledged
 //!    records, see `round`. The topic is deleted after each round, also after a failure or a signal.
 //! 4. It prints the figures, see `report`, and draws them, see `chart`.
-//!
-//! Not here: consumers.
 
 mod arguments;
 mod chart;
+mod consumer;
 mod fault;
+mod figures;
+mod paced;
 mod producer;
 mod report;
 mod round;
+mod schedule;
 mod template;
 #[cfg(test)]
 mod tests;

@@ -39,6 +39,16 @@ pub(crate) struct Kafka {
     /// Seconds without load before each warm-up, in which the brokers finish the work of the last round.
     #[arg(long, value_name = "S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=3600))]
     pub(super) pause_seconds: u64,
+    /// Records per second of the loads with a fixed rate. Default: that of the load.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
+    pub(super) rate: Option<u64>,
+    /// Age in seconds at which the load `lagging` reads each record again.
+    #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(0..=3600))]
+    pub(super) lag_seconds: u64,
+    /// A process of the named cluster on this machine. The report then has its processor time. Repeat the
+    /// flag for further processes.
+    #[arg(long, value_name = "NAME=PID", value_parser = process)]
+    pid: Vec<(String, u32)>,
     /// Replication factor of the topics. Default: 3, or 1 in a cluster with fewer than three brokers.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..=100))]
     pub(super) replicas: Option<i16>,
@@ -63,6 +73,9 @@ impl Kafka {
                 "--command-config names the cluster `{name}`, but no --servers has this name"
             ));
         }
+        if let Some((name, _)) = self.pid.iter().find(|(name, _)| uses(name) == 0) {
+            return Some(format!("--pid names the cluster `{name}`, but no --servers has this name"));
+        }
         let mut named = self.set.iter().filter_map(|(key, _)| key.rsplit_once(':'));
         let (name, _) = named.find(|(name, _)| uses(name) == 0)?;
         Some(format!("--set names the cluster `{name}`, but no --servers has this name"))
@@ -80,6 +93,11 @@ impl Kafka {
             Some((name, path)) if !name.contains('/') => (Some(name), Path::new(path)),
             Some(_) | None => (None, Path::new(text)),
         })
+    }
+
+    /// The processes of a cluster.
+    pub(super) fn pids(&self, cluster: &str) -> Vec<u32> {
+        self.pid.iter().filter(|(name, _)| name == cluster).map(|(_, pid)| *pid).collect()
     }
 
     /// The settings for the topics of a cluster. The last value of a key holds.
@@ -118,26 +136,71 @@ fn servers(text: &str) -> Result<Servers, String> {
     Ok(Servers { name: name.or_else(|| addresses.first().cloned()).unwrap_or_default(), addresses })
 }
 
-/// Producers that each send their next request as soon as they may.
+fn process(text: &str) -> Result<(String, u32), String> {
+    let (name, pid) = text.split_once('=').ok_or("expected NAME=PID")?;
+    Ok((name.to_owned(), pid.parse().map_err(|error| format!("`{pid}`: {error}"))?))
+}
+
+/// What a load measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The rate of producers that each send their next request as soon as they may.
+    Write,
+    /// The rate of one consumer for each partition. First, each producer sends so many requests.
+    Replay { requests: u64 },
+    /// The time from producer to consumer, at a fixed rate.
+    Paced(Pace),
+}
+
+/// The rate and the consumers of a load that has one producer for each partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Pace {
+    /// Records per second, of all partitions together.
+    pub(super) rate: u64,
+    /// Consumers at the end of each partition.
+    pub(super) followers: usize,
+    /// Consumers of each partition that stay `--lag-seconds` behind.
+    pub(super) lagging: usize,
+}
+
+/// The producers of a topic, and what the benchmark measures there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) name: &'static str,
+    pub(super) kind: Kind,
     pub(super) producers: usize,
     pub(super) partitions: i32,
     /// Partitions of one producer. A request has one batch for each of them that its broker leads.
     pub(super) width: usize,
-    /// Records in a batch.
+    /// Records in a batch. At a fixed rate, the records that become due together.
     pub(super) records: u64,
     /// Requests in flight on a connection. Brokers remember the last five batches of a producer.
     pub(super) depth: usize,
 }
 
-const LOADS: [Load; 5] = [
-    Load { name: "single", producers: 1, partitions: 1, width: 1, records: 1, depth: 1 },
-    Load { name: "services", producers: 64, partitions: 16, width: 1, records: 1, depth: 1 },
-    Load { name: "keyed", producers: 4, partitions: 200, width: 50, records: 1, depth: 5 },
-    Load { name: "spread", producers: 4, partitions: 100, width: 25, records: 15, depth: 5 },
-    Load { name: "large", producers: 4, partitions: 4, width: 1, records: 960, depth: 5 },
+impl Load {
+    pub(super) const fn is_paced(&self) -> bool {
+        matches!(self.kind, Kind::Paced(_))
+    }
+}
+
+/// Four partitions, each with its own producer.
+const FOUR: Load =
+    Load { name: "", kind: Kind::Write, producers: 4, partitions: 4, width: 1, records: 1, depth: 5 };
+
+#[rustfmt::skip]
+const LOADS: [Load; 11] = [
+    Load { name: "single", kind: Kind::Write, producers: 1, partitions: 1, width: 1, records: 1, depth: 1 },
+    Load { name: "services", kind: Kind::Write, producers: 64, partitions: 16, width: 1, records: 1, depth: 1 },
+    Load { name: "keyed", kind: Kind::Write, producers: 4, partitions: 200, width: 50, records: 1, depth: 5 },
+    Load { name: "spread", kind: Kind::Write, producers: 4, partitions: 100, width: 25, records: 15, depth: 5 },
+    Load { name: "large", kind: Kind::Write, producers: 4, partitions: 4, width: 1, records: 960, depth: 5 },
+    Load { name: "replay-single", kind: Kind::Replay { requests: 2_048 }, producers: 32, records: 1, ..FOUR },
+    Load { name: "replay-spread", kind: Kind::Replay { requests: 4_096 }, records: 15, ..FOUR },
+    Load { name: "replay-large", kind: Kind::Replay { requests: 128 }, records: 960, ..FOUR },
+    Load { name: "latency", kind: Kind::Paced(Pace { rate: 1_000, followers: 1, lagging: 0 }), ..FOUR },
+    Load { name: "fan-out", kind: Kind::Paced(Pace { rate: 500, followers: 100, lagging: 0 }), producers: 1, partitions: 1, ..FOUR },
+    Load { name: "lagging", kind: Kind::Paced(Pace { rate: 20_000, followers: 1, lagging: 1 }), records: 20, ..FOUR },
 ];
 
 fn load(text: &str) -> Result<Load, String> {

@@ -1,6 +1,6 @@
 //! Draws the medians as bars, for a terminal and as SVG.
 //!
-//! Bars start at zero. Each load has its own scale, because the rates of loads differ by orders of magnitude.
+//! Bars start at zero. Each load has its own scale, because the scores of loads differ by orders of magnitude.
 //! In the picture, the first cluster has its own colour, and a line spans the slowest and the fastest round.
 
 use plotters::prelude::{Color as _, IntoFont as _, PathElement, Rectangle};
@@ -22,7 +22,7 @@ const CLUSTER_HEIGHT: i32 = 44;
 pub(super) fn text(title: &str, loads: &[(Load, Vec<Summary>)]) -> String {
     let mut lines = vec![title.to_owned()];
     for (load, summaries) in loads {
-        lines.push(load.name.to_owned());
+        lines.push(heading(load));
         let width = summaries.iter().map(|summary| summary.cluster.len()).max().unwrap_or(0);
         for summary in summaries {
             let bar = "█".repeat(narrow(scaled(summary.median().unwrap_or(0), summaries, COLUMNS)));
@@ -49,14 +49,14 @@ fn draw(area: &Area<'_>, title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<(
     area.draw_text(title, &large, (MARGIN, 16))?;
     let mut top = TITLE_HEIGHT;
     for (load, summaries) in loads {
-        area.draw_text(load.name, &large, (MARGIN, top + 18))?;
+        area.draw_text(&heading(load), &large, (MARGIN, top + 18))?;
         top += LOAD_HEIGHT;
         let x =
-            |rate: u64| MARGIN + i32::try_from(scaled(rate, summaries, u64::from(BAR_WIDTH))).unwrap_or(0);
+            |score: u64| MARGIN + i32::try_from(scaled(score, summaries, u64::from(BAR_WIDTH))).unwrap_or(0);
         for (place, summary) in summaries.iter().enumerate() {
             area.draw_text(&format!("{}: {}", summary.cluster, summary.caption()), &small, (MARGIN, top))?;
-            let rates = (summary.rates.first(), summary.median(), summary.rates.last());
-            if let (Some(&min), Some(median), Some(&max)) = rates {
+            let scores = (summary.scores.first(), summary.median(), summary.scores.last());
+            if let (Some(&min), Some(median), Some(&max)) = scores {
                 let colour = if place == 0 { PRIMARY } else { SECONDARY };
                 area.draw(&Rectangle::new([(MARGIN, top + 18), (x(median), top + 34)], colour.filled()))?;
                 area.draw(&PathElement::new(
@@ -70,8 +70,14 @@ fn draw(area: &Area<'_>, title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<(
     Ok(())
 }
 
-/// The length of `rate`, if the fastest round of `summaries` has the length `full`.
-fn scaled(rate: u64, summaries: &[Summary], full: u64) -> u64 {
-    let fastest = summaries.iter().filter_map(|summary| summary.rates.last().copied()).max().unwrap_or(0);
-    rate.saturating_mul(full).div_ceil(fastest.max(1))
+fn heading(load: &Load) -> String {
+    let meaning =
+        if load.is_paced() { ": end-to-end latency at a fixed rate; shorter is better" } else { "" };
+    format!("{}{meaning}", load.name)
+}
+
+/// The length of `score`, if the highest one of `summaries` has the length `full`.
+fn scaled(score: u64, summaries: &[Summary], full: u64) -> u64 {
+    let highest = summaries.iter().filter_map(|summary| summary.scores.last().copied()).max().unwrap_or(0);
+    score.saturating_mul(full).div_ceil(highest.max(1))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_kafka_client::Fault as BrokerFault;
+use tidelog_kafka_client::{Fault as BrokerFault, RESPONSE_TIMEOUT};
 use tokio::time::{Instant, sleep};
 
 /// No attempt of [`retried`] starts later than this after the first.
@@ -22,6 +22,10 @@ pub(super) enum Fault {
     LeaderChanged { partition: i32, before: String, after: String },
     #[error("partition {partition} ends at offset {found}, but {expected} records were acknowledged")]
     EndOffset { partition: i32, found: i64, expected: u64 },
+    #[error("a consumer of partition {partition} got a batch at offset {found}, expected {expected}")]
+    Gap { partition: i32, found: i64, expected: u64 },
+    #[error("records were still missing {} s after the last one was due", RESPONSE_TIMEOUT.as_secs())]
+    Unfinished,
 }
 
 impl Fault {
@@ -32,7 +36,7 @@ impl Fault {
             | Self::NoLeader { .. }
             | Self::NotInSync { .. }
             | Self::LeaderChanged { .. } => true,
-            Self::Broker(_) | Self::EndOffset { .. } => false,
+            Self::Broker(_) | Self::EndOffset { .. } | Self::Gap { .. } | Self::Unfinished => false,
         }
     }
 }

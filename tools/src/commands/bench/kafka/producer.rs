@@ -2,15 +2,18 @@
 //!
 //! It reads while it writes, so a large request does not delay the clock reading of an earlier one. It never
 //! retries: the first error ends it.
+//!
+//! Not here: sending at a fixed rate, see `paced`.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::pin::pin;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use hdrhistogram::Histogram;
 use tidelog_kafka_client::{Connection, RESPONSE_TIMEOUT, Step};
-use tidelog_messages::kafka::{ApiKey, Response};
+use tidelog_messages::kafka::{ApiKey, PartitionProduceData, Response};
 use tidelog_wire::ids::ProducerEpoch;
 use tidelog_wire::lengths::wide;
 use tokio::task::JoinSet;
@@ -18,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::arguments::Load;
 use super::fault::Fault;
-use super::template::Template;
+use super::template::{self, Template};
 use super::topic::{CLIENT_ID, Topic};
 use crate::times;
 
@@ -32,31 +35,54 @@ pub(super) enum Until {
     Requests(u64),
 }
 
-/// Acknowledged requests.
+impl Until {
+    /// Whether a connection that has started so many `requests` may start another one.
+    pub(super) fn allows(self, now: Instant, requests: u64) -> bool {
+        match self {
+            Self::Time(end) => now < end,
+            Self::Requests(count) => requests < count,
+        }
+    }
+}
+
+pub(super) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The answered requests of a load: its fetches if it has consumers, and otherwise its writes.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) records: u64,
+    pub(super) requests: u64,
     /// Responses in which the broker asks for a pause.
     pub(super) throttled: u64,
-    /// One for each request: microseconds from its first byte to its response. A percentile is at most 1 % high.
+    /// Microseconds from the first byte of each request to its response. At a fixed rate, from the due time
+    /// of each record to each follower. A percentile is at most 1 % high.
     pub(super) latencies: Histogram<u64>,
 }
 
 impl Tally {
     #[expect(clippy::expect_used, reason = "the precision is a constant")]
     pub(super) fn empty() -> Self {
-        Self { records: 0, throttled: 0, latencies: Histogram::new(2).expect("at most 5 digits") }
+        Self {
+            records: 0,
+            requests: 0,
+            throttled: 0,
+            latencies: Histogram::new(2).expect("at most 5 digits"),
+        }
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
         self.records += other.records;
+        self.requests += other.requests;
         self.throttled += other.throttled;
         self.latencies += &other.latencies;
     }
 }
 
 pub(super) struct Producer {
-    connection: Connection,
+    pub(super) connection: Connection,
+    id: ProducerEpoch,
     version: i16,
     template: Template,
     load: Load,
@@ -80,6 +106,7 @@ impl Producer {
         let template = Template::new(version, &topic.name, &partitions, topic.load.records, id);
         Ok(Self {
             connection,
+            id,
             version,
             template,
             load: topic.load,
@@ -87,6 +114,18 @@ impl Producer {
             acknowledged: 0,
             muted_until: Instant::now(),
         })
+    }
+
+    pub(super) fn first_partition(&self) -> i32 {
+        self.partitions.first().copied().unwrap_or(0)
+    }
+
+    /// A new request with the records at `offsets`, for a partition that has no other producer.
+    #[expect(clippy::expect_used, reason = "the caller keeps the batch below the limit")]
+    pub(super) fn request_for(&mut self, topic: &str, offsets: &Range<u64>) -> BytesMut {
+        let batch = template::random_batch(offsets, self.id, times::now()).expect("a valid batch");
+        let data = PartitionProduceData { index: self.first_partition(), records: Some(batch.into_bytes()) };
+        template::encode(self.version, self.connection.next_id(), topic, vec![data])
     }
 
     /// Returns when all of its requests are acknowledged.
@@ -98,11 +137,7 @@ impl Producer {
         loop {
             if written == self.template.bytes().len() && in_flight.len() < self.load.depth {
                 let now = Instant::now();
-                let has_more = match until {
-                    Until::Time(end) => now < end,
-                    Until::Requests(count) => tally.latencies.len() + wide(in_flight.len()) < count,
-                };
-                if has_more {
+                if until.allows(now, tally.requests + wide(in_flight.len())) {
                     self.template.advance(self.connection.next_id(), times::now());
                     in_flight.push_back(now);
                     written = 0;
@@ -119,9 +154,11 @@ impl Producer {
                 Some(Step::Sent(bytes)) => written += bytes,
                 Some(Step::Received(frame)) => {
                     let now = Instant::now();
-                    tally.latencies += u64::try_from((now - oldest).as_micros()).unwrap_or(u64::MAX);
+                    tally.latencies += micros(now - oldest);
                     in_flight.pop_front();
-                    self.muted_until = now + self.count(frame, &mut tally)?;
+                    self.muted_until = now + self.accept(frame, self.load.records, &mut tally)?;
+                    tally.records += self.load.records * wide(self.partitions.len());
+                    tally.requests += 1;
                 }
                 None => {
                     // Under a quota, the oldest request also waits for the throttle times of those before it.
@@ -135,8 +172,14 @@ impl Producer {
         }
     }
 
-    /// Counts the records of a request, if its response acknowledges all of them. Returns its throttle time.
-    fn count(&mut self, frame: Bytes, tally: &mut Tally) -> Result<Duration, Fault> {
+    /// Fails unless the response acknowledges `records` in each partition. Returns its throttle time, and
+    /// notes in `tally` if there is one.
+    pub(super) fn accept(
+        &mut self,
+        frame: Bytes,
+        records: u64,
+        tally: &mut Tally,
+    ) -> Result<Duration, Fault> {
         let (mut batches, mut throttle_ms) = (0, 0);
         if let Response::Produce(response) = self.connection.decode(ApiKey::Produce, self.version, frame)? {
             for result in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
@@ -153,8 +196,7 @@ impl Producer {
                 .malformed(format!("{batches} results for {expected} batches"))
                 .into());
         }
-        self.acknowledged += self.load.records;
-        tally.records += self.load.records * wide(batches);
+        self.acknowledged += records;
         Ok(Duration::from_millis(throttle_ms).min(THROTTLE_MAX))
     }
 }

@@ -3,7 +3,8 @@
 //! 1. It creates the topic, and pauses.
 //! 2. Each producer sends its first batch to each of its partitions. New leaders may need a moment, so this
 //!    step is repeated. Ids and sequences stay the same, so no batch is stored twice.
-//! 3. The producers warm up. When nothing is in flight, the measurement starts. It ends with the last response.
+//! 3. The load warms up. When nothing is in flight, the measurement starts. It ends with the last response.
+//!    A replay first fills the topic, and pauses again. A fixed rate has no break, see `paced`.
 //! 4. Each partition must still have its leader, and all of its replicas in sync. Its end offset must equal
 //!    the number of its acknowledged records.
 //!
@@ -14,11 +15,13 @@ use std::time::Duration;
 use tidelog_wire::ids::ProducerEpoch;
 use tokio::time::{Instant, sleep};
 
-use super::arguments::{Kafka, Load};
+use super::arguments::{Kafka, Kind, Load};
+use super::consumer::{Consumer, replay_all};
 use super::fault::{Fault, retried};
-use super::producer::{Producer, Tally, Until, send_all};
+use super::figures::{Figures, Meter};
+use super::paced;
+use super::producer::{Producer, Until, send_all};
 use super::topic::{Leader, Topic, by_broker};
-use crate::measure::usage::cpu_time;
 
 #[derive(Debug)]
 pub(super) struct Round {
@@ -38,49 +41,50 @@ impl Round {
     }
 }
 
-/// The figures of a round, without its warm-up.
-#[derive(Debug)]
-pub(super) struct Figures {
-    pub(super) tally: Tally,
-    pub(super) took: Duration,
-    /// Processor time of this program.
-    pub(super) cpu: Option<Duration>,
-    /// A broker may choose more than the request asked for.
-    pub(super) replicas: usize,
-}
-
-impl Figures {
-    pub(super) fn records_per_s(&self) -> u64 {
-        let rate = u128::from(self.tally.records) * 1_000_000_000 / self.took.as_nanos().max(1);
-        u64::try_from(rate).unwrap_or(u64::MAX)
-    }
-}
-
 /// Creates `topic` and measures its load. The caller deletes it.
 pub(super) async fn measure(topic: &Topic<'_>, asked: &Kafka) -> Result<Figures, Fault> {
     let after = |seconds: u64| Until::Time(Instant::now() + Duration::from_secs(seconds));
-    let used = || cpu_time(std::process::id()).ok();
+    let until = || asked.requests.map_or_else(|| after(asked.seconds), Until::Requests);
+    let start_meter = || Meter::start(asked.pids(&topic.cluster.name));
+    let pause = Duration::from_secs(asked.pause_seconds);
     retried(|| topic.create()).await?;
-    sleep(Duration::from_secs(asked.pause_seconds)).await;
+    sleep(pause).await;
     let ids = retried(|| topic.cluster.producer_ids(topic.load.producers)).await?;
-    let (producers, leaders) = retried(|| start(topic, &ids)).await?;
-    let (producers, _) = send_all(producers, after(asked.warm_up_seconds)).await?;
+    let (mut producers, leaders) = retried(|| start(topic, &ids)).await?;
 
-    let (used_before, started) = (used(), Instant::now());
-    let until = asked.requests.map_or_else(|| after(asked.seconds), Until::Requests);
-    let (producers, tally) = send_all(producers, until).await?;
-    let took = started.elapsed();
-    let cpu = used().zip(used_before).map(|(now, before)| now.saturating_sub(before));
+    let figures = match topic.load.kind {
+        Kind::Write => {
+            (producers, _) = send_all(producers, after(asked.warm_up_seconds)).await?;
+            let meter = start_meter();
+            let (finished, tally) = send_all(producers, until()).await?;
+            producers = finished;
+            meter.stop(tally, &leaders)
+        }
+        Kind::Replay { requests } => {
+            (producers, _) = send_all(producers, Until::Requests(asked.requests.unwrap_or(requests))).await?;
+            sleep(pause).await;
+            let end = acknowledged(&producers, 0);
+            let mut consumers = Consumer::open_all(topic, &leaders, 1).await?;
+            replay_all(&mut consumers, end, after(asked.warm_up_seconds)).await?;
+            let meter = start_meter();
+            meter.stop(replay_all(&mut consumers, end, until()).await?, &leaders)
+        }
+        Kind::Paced(pace) => Box::pin(paced::measure(topic, &mut producers, &leaders, pace, asked)).await?,
+    };
 
     check_same(&leaders, &topic.leaders().await?)?;
     for (partition, found) in topic.end_offsets(&leaders).await? {
-        let writers = producers.iter().filter(|producer| producer.partitions.contains(&partition));
-        let expected: u64 = writers.map(|producer| producer.acknowledged).sum();
+        let expected = acknowledged(&producers, partition);
         if u64::try_from(found) != Ok(expected) {
             return Err(Fault::EndOffset { partition, found, expected });
         }
     }
-    Ok(Figures { tally, took, cpu, replicas: leaders.first().map_or(0, |leader| leader.replicas) })
+    Ok(figures)
+}
+
+fn acknowledged(producers: &[Producer], partition: i32) -> u64 {
+    let writers = producers.iter().filter(|producer| producer.partitions.contains(&partition));
+    writers.map(|producer| producer.acknowledged).sum()
 }
 
 /// Connects each producer to the leaders of its partitions, and sends one request on each connection.

@@ -4,6 +4,8 @@
 //! is that of its records, XOR that of its header shifted by the length of the records. The shift is linear,
 //! so a table with one entry for each bit computes it. No record is read again.
 
+use std::ops::Range;
+
 use bytes::BytesMut;
 use crc32c::{crc32c, crc32c_combine};
 use tidelog_messages::kafka::{
@@ -44,15 +46,11 @@ impl Template {
     ) -> Self {
         let (mut built, mut partition_data) = (Vec::new(), Vec::new());
         for &index in partitions {
-            let batch = random_batch(records, id).expect("a valid batch");
+            let batch = random_batch(&(0..records), id, TimestampMs::ZERO).expect("a valid batch");
             partition_data.push(PartitionProduceData { index, records: Some(batch.bytes().clone()) });
             built.push(batch);
         }
-        let topic_data =
-            vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
-        let request =
-            ProduceRequest { transactional_id: None, acks: ACKS_ALL, timeout_ms: TIMEOUT_MS, topic_data };
-        let frame = encode_request(version, 0, Some(CLIENT_ID), &Request::Produce(request));
+        let frame = encode(version, 0, topic, partition_data);
         let (mut batches, mut end) = (Vec::new(), 0);
         for batch in &built {
             let (header, body) = batch.bytes().split_at(HEADER_BYTES);
@@ -91,19 +89,38 @@ impl Template {
     }
 }
 
+/// A request with its length prefix.
+pub(super) fn encode(
+    version: i16,
+    correlation_id: i32,
+    topic: &str,
+    partition_data: Vec<PartitionProduceData>,
+) -> BytesMut {
+    let topic_data = vec![TopicProduceData { name: topic.to_owned(), partition_data, ..Default::default() }];
+    let request =
+        ProduceRequest { transactional_id: None, acks: ACKS_ALL, timeout_ms: TIMEOUT_MS, topic_data };
+    encode_request(version, correlation_id, Some(CLIENT_ID), &Request::Produce(request))
+}
+
 fn put(frame: &mut [u8], at: usize, bytes: &[u8]) {
     if let Some(place) = frame.get_mut(at..at + bytes.len()) {
         place.copy_from_slice(bytes);
     }
 }
 
-/// Each record has its own random bytes, so the batch does not compress.
-fn random_batch(records: u64, producer: ProducerEpoch) -> Result<Batch, BuildError> {
+/// The records of `producer` with these `numbers`. Each has its own random bytes, so the batch does not compress.
+pub(super) fn random_batch(
+    numbers: &Range<u64>,
+    producer: ProducerEpoch,
+    time: TimestampMs,
+) -> Result<Batch, BuildError> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let (mut random, mut value) = (fastrand::Rng::new(), [0_u8; RECORD_BYTES]);
-    for _ in 0..records {
+    for _ in numbers.clone() {
         random.fill(&mut value);
-        let _taken = builder.push(TimestampMs::ZERO, None, Some(value.as_slice()), &[])?;
+        let _taken = builder.push(time, None, Some(value.as_slice()), &[])?;
     }
-    builder.build(Some(ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 }))
+    // Sequence 0 follows `i32::MAX`.
+    let first_sequence = i32::try_from(numbers.start % (1 << 31)).unwrap_or(0);
+    builder.build(Some(ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence }))
 }

@@ -9,15 +9,18 @@ use bytes::Bytes;
 use clap::Parser as _;
 use tidelog_messages::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::batch::{Batch, BatchLimits};
-use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
+use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
-use super::arguments::Kafka;
+use super::arguments::{Kafka, Kind};
 use super::fault::Fault;
+use super::figures::Figures;
 use super::producer::Tally;
 use super::report::{Measured, verdict};
-use super::round::{Figures, Round};
+use super::round::Round;
+use super::schedule::{Recorder, Schedule, Timeline};
 use super::template::Template;
 use super::{chart, reach, run_rounds};
 use crate::arguments::{Arguments, Command};
@@ -42,6 +45,8 @@ enum Defect {
     ReplicaBehind,
     NameTaken,
     NoDeletion,
+    /// Serves no batch at offset 1.
+    Gap,
 }
 
 #[derive(Default)]
@@ -57,6 +62,8 @@ struct Broker {
     /// The next sequence of each producer and partition.
     sequences: BTreeMap<(i64, i32), i32>,
     ends: BTreeMap<i32, i64>,
+    /// The batches, by partition and base offset.
+    batches: BTreeMap<(i32, i64), Bytes>,
 }
 
 impl Broker {
@@ -73,9 +80,11 @@ impl Broker {
                 Response::Metadata(self.metadata(request))
             }
             Request::Produce(request) => Response::Produce(self.produce(&request)),
+            Request::Fetch(request) => Response::Fetch(self.fetch(&request.topics[0].partitions[0])),
             Request::CreateTopics(request) => {
                 self.created.extend(request.topics);
                 self.ends.clear();
+                self.batches.clear();
                 let error_code = code(self.defect == Defect::NameTaken, ErrorCode::TOPIC_ALREADY_EXISTS);
                 let topics = vec![wire::CreatableTopicResult { error_code, ..Default::default() }];
                 Response::CreateTopics(wire::CreateTopicsResponse { topics, throttle_time_ms: 0 })
@@ -139,6 +148,24 @@ impl Broker {
         wire::MetadataResponse { brokers, topics: topics.collect(), ..Default::default() }
     }
 
+    /// Answers at once, with two batches and the beginning of a third.
+    fn fetch(&self, asked: &wire::FetchPartition) -> wire::FetchResponse {
+        let stored = self.batches.range((asked.partition, asked.fetch_offset)..(asked.partition, i64::MAX));
+        let served = stored.filter(|((_, offset), _)| self.defect != Defect::Gap || *offset != 1);
+        let mut batches: Vec<Bytes> = served.map(|(_, batch)| batch.clone()).take(3).collect();
+        if let Some(third) = batches.get_mut(2) {
+            third.truncate(100);
+        }
+        let partitions = vec![wire::PartitionData {
+            partition_index: asked.partition,
+            high_watermark: self.ends[&asked.partition],
+            records: wire::Batches(batches),
+            ..Default::default()
+        }];
+        let responses = vec![wire::FetchableTopicResponse { partitions, ..Default::default() }];
+        wire::FetchResponse { responses, ..Default::default() }
+    }
+
     fn produce(&mut self, request: &wire::ProduceRequest) -> wire::ProduceResponse {
         assert_eq!(request.acks, -1);
         self.requests += 1;
@@ -153,8 +180,12 @@ impl Broker {
             let next = self.sequences.entry((header.producer_id, index)).or_default();
             if header.base_sequence == *next {
                 *next += header.record_count;
-                *self.ends.entry(index).or_default() +=
-                    if is_lost { 0 } else { i64::from(header.record_count) };
+                let end = self.ends.entry(index).or_default();
+                if !is_lost {
+                    let stored = batch.stamped_bytes(Offset(end.unsigned_abs()), LeaderEpoch(0));
+                    self.batches.insert((index, *end), stored);
+                    *end += i64::from(header.record_count);
+                }
             }
             partition_responses.push(wire::PartitionProduceResponse {
                 index,
@@ -221,6 +252,10 @@ async fn bench(defect: Defect, line: &str) -> (Result<()>, Vec<Round>, Broker) {
     let done = Box::pin(run_rounds(&asked, &clusters, &mut rounds, &mut current)).await;
     let seen = std::mem::take(&mut *broker.lock().unwrap());
     (done, rounds, seen)
+}
+
+fn one_second(tally: Tally) -> Figures {
+    Figures { tally, took: Duration::from_secs(1), cpu: None, server_cpu: None, replicas: 3, timeline: None }
 }
 
 const ONE_ROUND: &str = "--servers BROKER --loads single --rounds 1";
@@ -371,7 +406,7 @@ fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
         let figures = rate.map(|records| {
             let mut tally = Tally { records, ..Tally::empty() };
             tally.latencies.record_n(100, records).unwrap();
-            Figures { tally, took: Duration::from_secs(1), cpu: None, replicas: 3 }
+            one_second(tally)
         });
         let result = figures.ok_or(Fault::NoLeader { partition: 0 });
         Round { number: 3, load: asked.loads[0], cluster: cluster.to_owned(), result }
@@ -408,8 +443,8 @@ fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
 fn a_chart_names_an_unfinished_round_and_a_result_that_the_benchmark_has_limited() {
     let asked = flags("--servers a=h:1 --servers b=h:2 --loads single");
     let rounds = [(1, "a", 900), (1, "b", 500), (2, "b", 950)].map(|(number, cluster, cpu_ms)| {
-        let (took, cpu) = (Duration::from_secs(1), Some(Duration::from_millis(cpu_ms)));
-        let result = Ok(Figures { tally: Tally { records: 10, ..Tally::empty() }, took, cpu, replicas: 3 });
+        let cpu = Some(Duration::from_millis(cpu_ms));
+        let result = Ok(Figures { cpu, ..one_second(Tally { records: 10, ..Tally::empty() }) });
         Round { number, load: asked.loads[0], cluster: cluster.to_owned(), result }
     });
 
@@ -429,5 +464,95 @@ fn each_name_of_a_cluster_must_be_unique_and_known() {
     assert_eq!(wrong("--servers h:1,[::1]:2 --servers b=h:1 --set h:1:x=1 --set b:x=2"), None);
     assert!(wrong("--servers h:1 --servers h:1").unwrap().contains("two clusters"));
     assert!(wrong("--servers a=h:1 --set b:x=1").unwrap().contains("`b`"));
+    assert!(wrong("--servers a=h:1 --pid c=1").unwrap().contains("`c`"));
     assert_eq!(flags("--servers h:1").loads.len(), 5);
+}
+
+#[tokio::test]
+async fn a_replay_counts_only_complete_batches_and_starts_again_at_the_end() {
+    let line = "--servers BROKER --loads replay-spread --rounds 1";
+
+    let (done, rounds, _) = bench(Defect::Healthy, line).await;
+
+    done.and(verdict(&rounds)).unwrap();
+    let tally = &rounds[0].result.as_ref().unwrap().tally;
+    // Six fetches read the 11 batches of a partition, and four more read 8 of them again.
+    assert_eq!((tally.requests, tally.records), (4 * 10, 4 * 19 * 15));
+}
+
+#[tokio::test]
+async fn each_follower_gets_each_record_of_a_fixed_rate_and_none_before_it_is_due() {
+    let line = "--servers BROKER --loads latency,fan-out,lagging --rounds 1 --rate 4000 --lag-seconds 0";
+
+    let (done, rounds, _) = bench(Defect::Healthy, line).await;
+
+    done.and(verdict(&rounds)).unwrap();
+    for (round, records) in rounds.iter().zip([4 * 10, 100 * 10, 4 * 10 * 20]) {
+        let Figures { tally, timeline, .. } = round.result.as_ref().unwrap();
+        assert_eq!((tally.records, tally.latencies.len()), (records, records), "{}", round.load.name);
+        assert!(tally.latencies.min() > 0, "{}", round.load.name);
+        assert!(round.load.name == "lagging" || timeline.as_ref().unwrap().lagging_records == 0);
+    }
+}
+
+#[tokio::test]
+async fn a_record_that_no_consumer_gets_fails_the_round() {
+    for (defect, load, cause) in [
+        (Defect::Gap, "replay-single", "got a batch at offset 2, expected 1"),
+        (Defect::Gap, "latency", "expected 1"),
+        (Defect::LostBatch, "replay-spread", "ends at offset 150, but 165 records were acknowledged"),
+        (Defect::LostBatch, "latency", "but 11 records were acknowledged"),
+    ] {
+        let line = format!("--servers BROKER --loads {load} --rounds 1 --rate 100");
+
+        let (done, rounds, _) = bench(defect, &line).await;
+
+        done.unwrap();
+        let error = verdict(&rounds).unwrap_err().to_string();
+        assert!(error.contains(cause), "{defect:?} in {load}: {error}");
+    }
+}
+
+#[test]
+fn a_stall_shows_in_each_record_that_was_due_during_it_and_in_its_second() {
+    let asked = flags("--servers h:1 --loads fan-out --rate 100 --warm-up-seconds 1 --seconds 3");
+    let Kind::Paced(pace) = asked.loads[0].kind else { panic!("no fixed rate") };
+    let schedule = Schedule::new(Instant::now(), asked.loads[0], pace, &asked);
+    let at = |ms: u64| schedule.window().start + Duration::from_millis(ms);
+    let mut recorder = Recorder::new(schedule.clone());
+
+    // The warm-up and the first second arrive in time. All other records arrive together, 1 s after the end.
+    for offset in 0..201 {
+        recorder.received(0, offset..offset + 1, schedule.due(0, offset));
+    }
+    recorder.received(0, 201..401, at(4_000));
+    recorder.finish(at(4_000));
+
+    let longest = Vec::from_iter(recorder.timeline.seconds.iter().map(|second| second.received_us));
+    assert_eq!(longest, [0, 3_000_000, 2_000_000]);
+    assert_eq!(recorder.tally.records, 300);
+    assert_eq!(recorder.tally.latencies.count_between(1_000_000, 4_000_000), 200);
+    assert!(recorder.timeline.has_backlog);
+}
+
+#[test]
+fn a_fixed_rate_compares_latencies_and_names_a_backlog_and_the_time_of_the_servers() {
+    let asked = flags("--servers a=h:1 --servers b=h:2 --loads latency");
+    let rounds = [("a", 200, false), ("b", 50, false), ("b", 100, true)].map(|(cluster, us, has_backlog)| {
+        let mut tally = Tally { records: 1_000, requests: 500, ..Tally::empty() };
+        tally.latencies.record_n(us, 1_000).unwrap();
+        let timeline = Timeline { has_backlog, ..Timeline::default() };
+        let server_cpu = Some(Duration::from_millis(30));
+        let result = Ok(Figures { server_cpu, timeline: Some(timeline), ..one_second(tally) });
+        Round { number: 1, load: asked.loads[0], cluster: cluster.to_owned(), result }
+    });
+
+    let measured = Measured::new(&asked, &rounds);
+
+    let svg = chart::svg(&measured.title, &measured.loads).unwrap();
+    assert!(svg.contains("b: 100 us, 0.50 x, p99: 100 us, replicas: 3, backlog in 1 of 2 rounds"), "{svg}");
+    assert!(svg.contains("shorter is better"), "{svg}");
+    let json = serde_json::to_value(&measured).unwrap();
+    assert_eq!(json["results"][1]["server_us_per_record"].to_string(), "30.0");
+    assert_eq!(json["results"][1]["server_us_per_request"].to_string(), "60.0");
 }
