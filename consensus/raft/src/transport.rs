@@ -16,7 +16,7 @@
 //! catalogue does not list its incarnation, it is a guest (`directory`), which can only send RPCs.
 //!
 //! `network` has the traits that the runtime sees, and `quic` implements them. All tasks of a transport
-//! work on its state (`shared`), which has one `peer` for each node.
+//! work on its state (`shared`), which has one `peer` for each node. `offload` joins the packets of a busy connection.
 //!
 //! Not here: the meaning of messages and RPCs, and the decision which nodes may join. The node's runtime
 //! does that.
@@ -34,6 +34,7 @@ mod hello;
 mod lanes;
 mod link;
 mod network;
+mod offload;
 mod pairing;
 mod peer;
 mod pieces;

@@ -121,10 +121,10 @@ impl Machines {
     pub fn open(engine: Arc<Engine>, groups: &[GroupId]) -> Result<Self, ApplyError> {
         let catalogue = Arc::new(Catalogue::genesis(&[], &[]));
         let mut machines = Self {
+            readers: LogReaders::new(engine.suspect_logs()),
             engine,
             groups: BTreeMap::new(),
             catalogue,
-            readers: LogReaders::default(),
             closed_logs: BTreeMap::new(),
             known: versions::TEST_APPLY_VERSION,
         };

@@ -17,6 +17,7 @@ use crate::directory::raft_volume::RaftVolume;
 use crate::directory::retention::FileRetention;
 use crate::locks::Arc;
 use crate::locks::atomic::{AtomicU64, Ordering};
+use crate::log::SuspectLogs;
 use crate::log::reading::tail_cache::TailCache;
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::sessions::LogSessions;
@@ -40,6 +41,7 @@ pub(crate) struct Core {
     pub(crate) writer_files: Arc<WriterFiles>,
     pub(crate) buffers: Arc<BufferCounts>,
     pub(crate) tail_cache: TailCache,
+    pub(crate) suspects: SuspectLogs,
     /// Bytes of all checkpoints that were written.
     pub(crate) checkpoint_bytes: AtomicU64,
     pub(crate) quarantine: Quarantine,

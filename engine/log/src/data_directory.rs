@@ -29,6 +29,7 @@ use crate::directory::retention::FileRetention;
 use crate::directory::start_check::take_identity;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex};
+use crate::log::SuspectLogs;
 use crate::log::reading::tail_cache::TailCache;
 use crate::log::sessions::LogSessions;
 use crate::report::file::ReportFile;
@@ -234,6 +235,7 @@ impl DataDirectory {
             writer_files,
             buffers: Arc::default(),
             tail_cache: TailCache::new(options.tail_cache_bytes),
+            suspects: SuspectLogs::default(),
             quarantine,
             opened_at: options.now,
             retention: FileRetention::default(),

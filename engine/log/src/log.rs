@@ -30,6 +30,7 @@ pub mod recovery;
 mod segments;
 pub(crate) mod sessions;
 pub(crate) mod shared;
+mod suspects;
 pub(crate) mod writing;
 
 use bytes::{Bytes, BytesMut};
@@ -43,6 +44,7 @@ pub use reading::reader::SegmentExtent;
 pub use reading::verify::{BadRange, Verified};
 pub use reading::watch::{Subscription, Visible};
 pub use recovery::report::{Finding, LogRecovery, QuarantinedPiece};
+pub use suspects::SuspectLogs;
 pub use writing::ahead::{BatchPlace, FrameAhead, SpaceAhead};
 pub use writing::buffer::WRITE_BUFFER_BYTES;
 pub use writing::sync::SyncJob;

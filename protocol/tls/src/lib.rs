@@ -55,7 +55,7 @@ pub use error::{Result, TlsError};
 pub use host_authority::HostAuthority;
 pub use host_credentials::{CertifiedUser, HandshakeError, HostCredentials};
 pub use names::{Holder, client_name, node_name};
-pub use packets::transport_config;
+pub use packets::{CALL_BYTES_MAX, PACKETS_PER_CALL, transport_config};
 pub use peer::{expect_node, peer_holder};
 pub use race::first_success;
 pub use refusal::{Refusal, refusal};

@@ -25,10 +25,10 @@ use quinn::{AckFrequencyConfig, EndpointConfig, MtuDiscoveryConfig, TransportCon
 /// Largest UDP payload.
 const PACKET_BYTES_MAX: u16 = 6_500;
 /// Packets that the QUIC library passes to the operating system in one call.
-const PACKETS_PER_CALL: u16 = 10;
+pub const PACKETS_PER_CALL: u16 = 10;
 /// Largest payload of one call. The operating system refuses a larger one, and the library would take
 /// its packets for lost.
-const CALL_BYTES_MAX: u16 = 65_507;
+pub const CALL_BYTES_MAX: u16 = 65_507;
 /// Packets that a receiver may leave unacknowledged.
 const UNACKNOWLEDGED_MAX: VarInt = VarInt::from_u32(25);
 /// How long a receiver may leave a packet unacknowledged.

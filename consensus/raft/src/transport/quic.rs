@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quinn::Runtime as _;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::Protocol;
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -15,6 +16,7 @@ use super::directory::Directory;
 use super::error::TransportError;
 use super::frames::{Fullness, Kind};
 use super::network::{AskSource, BulkSource, Dropped, Later, LinkCounts, Network, Transfer};
+use super::offload::OffloadSocket;
 use super::pairing;
 use super::pieces::Pieces;
 use super::settings::{PeerEvents, TransportConfig};
@@ -70,8 +72,11 @@ impl Transport {
         let entered = runtime.enter();
         let endpoint_config = tidelog_tls::endpoint_config(&credentials);
         let quinn_runtime = Arc::new(quinn::TokioRuntime);
+        let socket = quinn_runtime.wrap_udp_socket(socket).map_err(failed)?;
+        let socket = Arc::new(OffloadSocket::new(socket, runtime.clone()));
         let mut endpoint =
-            quinn::Endpoint::new(endpoint_config, Some(server), socket, quinn_runtime).map_err(failed)?;
+            quinn::Endpoint::new_with_abstract_socket(endpoint_config, Some(server), socket, quinn_runtime)
+                .map_err(failed)?;
         drop(entered);
         endpoint.set_default_client_config(client);
         let seeds = peers.into_iter().filter(|(node, _)| *node != hello.node).collect();

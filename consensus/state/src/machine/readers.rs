@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::log::{LogReader, SuspectLogs};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::groups::ConsumerGroups;
@@ -38,12 +38,18 @@ pub struct LogReaders {
     by_log: Shared<BTreeMap<LogId, Open>>,
     /// The logs of `by_log` that have a compaction goal.
     with_goal: Shared<BTreeSet<LogId>>,
+    suspects: SuspectLogs,
     by_group: Shared<BTreeMap<GroupId, OfGroup>>,
     versions: Shared<BTreeMap<GroupId, u16>>,
     splits: Shared<BTreeMap<GroupId, Arc<Splits>>>,
 }
 
 impl LogReaders {
+    /// No log is open yet. `suspects` is the list of the engine that will open them.
+    pub(super) fn new(suspects: SuspectLogs) -> Self {
+        Self { suspects, ..Self::default() }
+    }
+
     /// The reader of a log, if it is open here.
     #[must_use]
     pub fn reader(&self, log: LogId) -> Option<LogReader> {
@@ -122,7 +128,9 @@ impl LogReaders {
     /// The logs that are open here and have an open transaction.
     #[must_use]
     pub fn logs_in_transactions(&self) -> Vec<LogId> {
-        self.logs_where(|reader| reader.transactions(|known| !known.open().is_empty()))
+        let by_log = self.by_log.view();
+        let has_open = |open: &Open| open.reader.transactions(|known| !known.open().is_empty());
+        by_log.iter().filter(|(_, open)| has_open(open)).map(|(log, _)| *log).collect()
     }
 
     /// The consumer groups that `group` stores. `None` if it has no replica here. As with cursors,
@@ -201,6 +209,12 @@ impl LogReaders {
         self.by_log.view().keys().copied().collect()
     }
 
+    /// The readers of all logs that are open here, in the order of the logs.
+    #[must_use]
+    pub fn all(&self) -> Vec<LogReader> {
+        self.by_log.view().values().map(|open| open.reader.clone()).collect()
+    }
+
     /// The logs that are open here and have a compaction goal.
     #[must_use]
     pub fn logs_with_goal(&self) -> Vec<LogId> {
@@ -210,23 +224,25 @@ impl LogReaders {
     /// The logs that are open here and have damaged segments.
     #[must_use]
     pub fn damaged_logs(&self) -> Vec<LogId> {
-        self.logs_where(|reader| !reader.file_damage().is_empty())
+        self.suspects_where(|reader| !reader.file_damage().is_empty())
     }
 
     /// The logs that are open here and have ranges that the disk refuses to read.
     #[must_use]
     pub fn refused_logs(&self) -> Vec<LogId> {
-        self.logs_where(|reader| !reader.refusals().is_empty())
+        self.suspects_where(|reader| !reader.refusals().is_empty())
     }
 
     /// The logs that are open here and need a copy from another replica: the damaged and the refused ones.
     #[must_use]
     pub fn logs_to_repair(&self) -> Vec<LogId> {
-        self.logs_where(|reader| !reader.file_damage().is_empty() || !reader.refusals().is_empty())
+        self.suspects_where(|reader| !reader.file_damage().is_empty() || !reader.refusals().is_empty())
     }
 
-    fn logs_where(&self, is_wanted: impl Fn(&LogReader) -> bool) -> Vec<LogId> {
-        self.by_log.view().iter().filter(|(_, open)| is_wanted(&open.reader)).map(|(log, _)| *log).collect()
+    fn suspects_where(&self, is_wanted: impl Fn(&LogReader) -> bool) -> Vec<LogId> {
+        let mut logs = self.suspects.logs();
+        logs.retain(|log| self.reader(*log).is_some_and(|reader| is_wanted(&reader)));
+        logs
     }
 
     /// Notes that an open log has a compaction goal. It keeps one until it is closed.

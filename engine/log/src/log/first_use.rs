@@ -273,7 +273,7 @@ impl LogShared {
         let Some(segment) = segment else { return Ok(false) };
         if self.file_damage().iter().any(|range| range.start < next && base < range.end) {
             // Exports fail several times a second, and trims wait for each attempt. So only scrubs retry.
-            let is_marked = self.bad_headers().at(base).is_some();
+            let is_marked = self.has_bad_header(base);
             return Ok(!is_marked && self.check_header(&segment));
         }
         {

@@ -60,7 +60,7 @@ impl LogShared {
     /// Notes the first offset of a segment as refused, if the disk has refused its header with this `error`.
     pub(super) fn note_unread_header(&self, base: Offset, error: &io::Error) {
         if is_refusal(error) {
-            self.refusals.note(base..base.plus(1));
+            self.note_refusal(base..base.plus(1));
         }
     }
 
@@ -87,10 +87,10 @@ impl LogShared {
         });
         if matches!(written, Ok(Some(()))) {
             tracing::warn!(%log, file = %path.display(), "rewrote a damaged segment header");
-            self.bad_headers().forget(&first);
+            self.forget_bad_header(&first);
             return true;
         }
-        let is_new = self.bad_headers().mark(first);
+        let is_new = self.mark_bad_header(first);
         if is_new {
             let error = written.err().map(|error| error.to_string());
             tracing::error!(%log, file = %path.display(), error, "a damaged segment header needs a copy of the segment");

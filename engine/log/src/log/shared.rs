@@ -90,7 +90,7 @@ pub(crate) struct LogShared {
     pub(crate) buffer: Arc<WriteBuffer>,
     pub(crate) hints: Hints,
     pub(crate) following: Following,
-    pub(crate) refusals: Refusals,
+    refusals: Refusals,
     view: Mutex<View>,
     damage: Mutex<Damage>,
     bad_headers: Mutex<Damage>,
@@ -122,6 +122,9 @@ struct DirSync {
 
 impl LogShared {
     pub(crate) fn new(core: Arc<Core>, id: LogId, view: View, damage: Damage) -> Self {
+        if !damage.ranges().is_empty() {
+            core.suspects.add(id);
+        }
         Self {
             id,
             tag: LogTag::of(core.identity.cluster, id),
@@ -291,15 +294,33 @@ impl LogShared {
     pub(crate) fn mark_damaged(&self, range: Range<Offset>) {
         self.refusals.end(&range);
         let range = self.core.retention.without_obsolete(self.id, range);
+        self.core.suspects.add(self.id);
         let news = locked(&self.damage).mark(range.clone());
         if news {
             tracing::error!(log = %self.id, start = %range.start, end = %range.end, "offsets are damaged on this node");
         }
     }
 
+    /// Notes a range that the disk has refused to read.
+    pub(crate) fn note_refusal(&self, range: Range<Offset>) {
+        self.core.suspects.add(self.id);
+        self.refusals.note(range);
+    }
+
+    /// Ends the refusals that begin in a range that was read.
+    pub(crate) fn end_refusals(&self, read: &Range<Offset>) {
+        self.refusals.end(read);
+    }
+
+    /// The refused ranges of the segments that the log still has, in rising order.
+    pub(crate) fn refusals(&self) -> Vec<Range<Offset>> {
+        let first = self.view().first_kept();
+        self.refusals.since(first)
+    }
+
     /// Notes the ranges that recovery could not read, so that the node repairs them even if no client asks for them.
     pub(crate) fn note_unread(&self, ranges: &[Range<Offset>]) {
-        ranges.iter().for_each(|range| self.refusals.note(range.clone()));
+        ranges.iter().for_each(|range| self.note_refusal(range.clone()));
     }
 
     /// Marks a hole as damaged. If its bytes were unreadable, `said` has the disk error, and the
@@ -311,7 +332,7 @@ impl LogShared {
             Some(said) => {
                 tracing::warn!(log = %self.id, start = %range.start, end = %range.end, said, "the disk cannot read these offsets");
                 if !range.is_empty() {
-                    self.refusals.note(range.clone());
+                    self.note_refusal(range.clone());
                 }
             }
         }
@@ -330,8 +351,22 @@ impl LogShared {
     }
 
     /// The first offset of each segment whose header needs a copy (`super::headers`). Their records are readable.
-    pub(super) fn bad_headers(&self) -> MutexGuard<'_, Damage> {
+    fn bad_headers(&self) -> MutexGuard<'_, Damage> {
         locked(&self.bad_headers)
+    }
+
+    /// Adds the first offset of a segment to [`LogShared::bad_headers`]. Returns whether it is new.
+    pub(super) fn mark_bad_header(&self, first: Range<Offset>) -> bool {
+        self.core.suspects.add(self.id);
+        self.bad_headers().mark(first)
+    }
+
+    pub(super) fn forget_bad_header(&self, first: &Range<Offset>) {
+        self.bad_headers().forget(first);
+    }
+
+    pub(super) fn has_bad_header(&self, base: Offset) -> bool {
+        self.bad_headers().at(base).is_some()
     }
 
     /// The damaged ranges of all segments, also those before the log start, and [`LogShared::bad_headers`].

@@ -23,12 +23,12 @@ use crate::directory::retention::Pinned;
 use crate::directory::unlinking::Pin;
 use crate::locks::Arc;
 use crate::locks::atomic::Ordering;
-use crate::log::BatchPlace;
 use crate::log::error::{LogError, SyncError};
 use crate::log::opening::OpenedLog;
 use crate::log::recovery::consensus::recover_under_consensus;
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::writing::sync::SyncJob;
+use crate::log::{BatchPlace, SuspectLogs};
 use crate::producers::{ProducerStamp, ProducerTable};
 use crate::segment;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
@@ -347,6 +347,12 @@ impl Engine {
     #[must_use]
     pub fn write_buffers(&self) -> usize {
         self.core.buffers.used.load(Ordering::Relaxed)
+    }
+
+    /// The logs that may have damage. The list follows later changes.
+    #[must_use]
+    pub fn suspect_logs(&self) -> SuspectLogs {
+        self.core.suspects.clone()
     }
 
     /// Bytes of batches that readers have got from the tail cache since the opening.

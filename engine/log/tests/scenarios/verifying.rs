@@ -63,7 +63,9 @@ fn damage_before_the_log_start_is_known_until_its_segment_is_removed() {
     let (disk, engine, mut writer) = replica_with(4, 1..=120);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
     let damaged = vec![Offset(0)..Offset(2); 1];
+    assert_eq!(engine.suspect_logs().logs(), []);
     verify(&writer.reader(), 500);
+    assert_eq!(engine.suspect_logs().logs(), [LOG]);
 
     writer.set_log_start(Offset(4)).unwrap();
     assert_eq!((writer.damage(), writer.file_damage()), (Vec::new(), damaged.clone()));
@@ -110,6 +112,7 @@ fn a_sealed_segment_with_a_bad_block_at_an_end_is_noted_for_a_repair() {
     let _may_be_repaired = engine.inspect_again(LOG, Offset(0));
 
     assert_eq!(writer.reader().refusals().first().map(|range| range.start), Some(Offset(0)));
+    assert_eq!(engine.suspect_logs().logs(), [LOG]);
     assert_eq!(writer.damage(), []);
 }
 

@@ -336,6 +336,11 @@ impl World {
                     let seen = format!("node {node} does not know that log {log} is damaged: {whole:?}");
                     return Err(Violation::of("damage is found in time", seen));
                 }
+                let to_repair = state.handle().map(|handle| handle.readers().logs_to_repair());
+                if !known.is_empty() && to_repair.is_some_and(|logs| !logs.contains(&log)) {
+                    let seen = format!("node {node} does not list log {log} for a repair of {known:?}");
+                    return Err(Violation::of("damage is found in time", seen));
+                }
                 if !whole.is_empty() || !known.is_empty() {
                     return Ok(Some(format!(
                         "node {node}: log {log} is damaged: {whole:?}, known: {known:?}"

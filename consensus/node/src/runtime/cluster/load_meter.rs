@@ -3,7 +3,6 @@
 //! Followers measure too, so a new leader knows its rates at once. Rates come from counters in memory. The sizes of files are read
 //! only for logs that have changed, and only now and then.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
@@ -20,7 +19,8 @@ const SIZES_EVERY: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct LoadMeter {
     at: Duration,
-    logs: BTreeMap<LogId, Measured>,
+    /// In the order of the logs, so that a round needs no search.
+    logs: Vec<(LogId, Measured)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,13 +41,15 @@ impl LoadMeter {
     /// Measures all open logs. It may block.
     pub(super) fn measure(&mut self, readers: &LogReaders, now: Duration) -> Vec<LogReport> {
         let elapsed_ms = u64::try_from(now.saturating_sub(self.at).as_millis()).unwrap_or(u64::MAX);
-        let (last, mut reports) = (std::mem::take(&mut self.logs), Vec::new());
+        let mut last = std::mem::take(&mut self.logs).into_iter().peekable();
+        let mut reports = Vec::new();
         self.at = now;
-        for reader in readers.logs().into_iter().filter_map(|log| readers.reader(log)) {
+        for reader in readers.all() {
             let (log, appended) = (reader.log(), reader.appended_bytes());
+            while last.next_if(|(other, _)| *other < log).is_some() {}
+            let known = last.next_if(|(other, _)| *other == log);
             // The counter of a log that was opened again begins at zero.
-            let before =
-                last.get(&log).and_then(|known| Some((*known, appended.checked_sub(known.appended)?)));
+            let before = known.and_then(|(_, known)| Some((known, appended.checked_sub(known.appended)?)));
             let measured = match before {
                 Some((Measured { bytes, sized, .. }, growth))
                     if now.saturating_sub(sized.0) < SIZES_EVERY || sized.1 == content(&reader) =>
@@ -61,7 +63,7 @@ impl LoadMeter {
             let bytes_per_second =
                 before.and_then(|(_, growth)| growth.saturating_mul(1_000).checked_div(elapsed_ms));
             reports.push(LogReport { log, bytes: measured.bytes, bytes_per_second });
-            self.logs.insert(log, measured);
+            self.logs.push((log, measured));
         }
         reports
     }

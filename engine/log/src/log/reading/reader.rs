@@ -196,8 +196,7 @@ impl LogReader {
     /// Up to 16 ranges that the disk has refused to read, and that nobody has read since. They may be intact.
     #[must_use]
     pub fn refusals(&self) -> Vec<std::ops::Range<Offset>> {
-        let first = self.shared.view().first_kept();
-        self.shared.refusals.since(first)
+        self.shared.refusals()
     }
 
     /// Reads whole batches, starting with the one that contains `from`. Returns up to about
@@ -274,8 +273,8 @@ impl LogReader {
         read: Result<ReadBatches<BytesMut>, ReadError>,
     ) -> Result<ReadBatches<BytesMut>, ReadError> {
         match &read {
-            Ok(read) => self.shared.refusals.end(&(from..read.next)),
-            Err(ReadError::Unreadable { range, .. }) => self.shared.refusals.note(range.clone()),
+            Ok(read) => self.shared.end_refusals(&(from..read.next)),
+            Err(ReadError::Unreadable { range, .. }) => self.shared.note_refusal(range.clone()),
             Err(_) => {}
         }
         read

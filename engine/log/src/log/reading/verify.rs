@@ -127,7 +127,7 @@ impl LogReader {
                         piece.dropped_offsets += needed.start.get().saturating_sub(at.get());
                     } else {
                         let refused = Some(error.to_string());
-                        self.shared.refusals.note(at..piece.next);
+                        self.shared.note_refusal(at..piece.next);
                         piece.bad.push(BadRange { offsets: at..piece.next, refused });
                     }
                 }
@@ -171,7 +171,7 @@ impl LogReader {
             return None;
         }
         let refused = |said: String| {
-            self.shared.refusals.note(segment.base..end);
+            self.shared.note_refusal(segment.base..end);
             Some(BadRange { offsets: segment.base..end, refused: Some(said) })
         };
         match self.ends_hold(&segment) {

@@ -72,6 +72,7 @@ fn a_header_that_nothing_proves_is_reported_and_left_to_another_replica() {
         let first = vec![Offset(bases[1])..Offset(bases[1] + 1); 1];
         assert_eq!(bad.into_iter().map(|bad| bad.offsets).collect::<Vec<_>>(), first);
         assert_eq!((reader.file_damage(), reader.damage()), (first, Vec::new()));
+        assert_eq!(replica.engine.suspect_logs().logs(), [LOG]);
         assert_eq!((replica.files(), records(&reader, 0)), (damaged, all));
 
         replica.disk.note_calls();
