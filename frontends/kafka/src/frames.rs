@@ -5,11 +5,12 @@
 use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
 use std::io::{self, IoSlice};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::future::try_join;
 use tidelog_messages::kafka::frame_bytes;
@@ -23,6 +24,8 @@ use tidelog_server::session::{RequestShare, ResponseBudget};
 
 /// Answers are collected up to this size if they are ready at the same time.
 const COLLECTED_BYTES_MAX: usize = 64 << 10;
+/// Most parts of one write: `IOV_MAX` of Linux.
+const PARTS_PER_WRITE_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct FrameReader<R> {
@@ -157,6 +160,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             return Ok(());
         }
         self.flush().await?;
+        answer.retain(|part| !part.is_empty());
         self.send(Parts(answer.into())).await?;
         drop(budget);
         Ok(())
@@ -184,8 +188,8 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     async fn send(&mut self, mut bytes: Parts) -> Result<(), End> {
         let (write, stall) = (&mut self.write, self.limits.stall);
         let sent = async {
-            while bytes.has_remaining() {
-                match timeout(stall, write.write_buf(&mut bytes)).await {
+            while !bytes.0.is_empty() {
+                match timeout(stall, poll_fn(|context| bytes.poll_write(context, write))).await {
                     Ok(Ok(0) | Err(_)) => return Err(End::Gone),
                     Ok(Ok(_)) => {}
                     Err(_) => return Err(Broken::Stalled.into()),
@@ -202,21 +206,26 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 }
 
-/// Bytes in several pieces, for one vectored write.
+/// Bytes in several pieces, for vectored writes. No piece is empty.
 struct Parts(VecDeque<Bytes>);
 
-impl Buf for Parts {
-    fn remaining(&self) -> usize {
-        self.0.iter().map(Bytes::len).sum()
-    }
-
-    fn chunk(&self) -> &[u8] {
-        self.0.front().map_or(&[], Buf::chunk)
-    }
-
-    fn chunks_vectored<'a>(&'a self, to: &mut [IoSlice<'a>]) -> usize {
-        let pairs = to.iter_mut().zip(&self.0);
-        pairs.map(|(slice, part)| *slice = IoSlice::new(part)).count()
+impl Parts {
+    /// Writes as much as the stream takes in one call, and returns the number of bytes.
+    fn poll_write(
+        &mut self,
+        context: &mut Context<'_>,
+        stream: &mut (impl AsyncWrite + Unpin),
+    ) -> Poll<io::Result<usize>> {
+        let stream = Pin::new(stream);
+        let written = if let [only] = self.0.make_contiguous() {
+            ready!(stream.poll_write(context, only))?
+        } else {
+            let parts = self.0.iter().take(PARTS_PER_WRITE_MAX);
+            let slices: Vec<_> = parts.map(|part| IoSlice::new(part)).collect();
+            ready!(stream.poll_write_vectored(context, &slices))?
+        };
+        self.advance(written);
+        Poll::Ready(Ok(written))
     }
 
     fn advance(&mut self, mut bytes: usize) {

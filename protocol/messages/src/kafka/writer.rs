@@ -4,6 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// Shorter bytes are copied, because a part of their own would cost more.
 const SHARED_BYTES_MIN: usize = 4096;
+/// The same limit for the pieces of a long field. Their copy would need a large buffer, and push them out of the caches.
+const SHARED_PIECE_BYTES_MIN: usize = 1024;
+/// A field with so many bytes is long.
+const LONG_FIELD_BYTES: usize = 64 << 10;
 
 /// A frame under construction.
 pub(super) struct Writer {
@@ -70,9 +74,12 @@ impl Writer {
 
     /// Writes bytes that are in several pieces.
     pub(super) fn put_pieces(&mut self, pieces: &[Bytes]) {
-        self.put_length(Some(pieces.iter().map(Bytes::len).sum()));
+        let bytes = pieces.iter().map(Bytes::len).sum();
+        self.put_length(Some(bytes));
+
         let shares = self.shares;
-        let is_shared = |piece: &&Bytes| shares && piece.len() >= SHARED_BYTES_MIN;
+        let shared_min = if bytes < LONG_FIELD_BYTES { SHARED_BYTES_MIN } else { SHARED_PIECE_BYTES_MIN };
+        let is_shared = |piece: &&Bytes| shares && piece.len() >= shared_min;
         self.buffer.reserve(pieces.iter().filter(|piece| !is_shared(piece)).map(Bytes::len).sum());
         for piece in pieces {
             if is_shared(&piece) {
@@ -117,7 +124,9 @@ impl Writer {
         let mut parts = Vec::with_capacity(2 * shared.len() + 1);
         let mut taken = 0;
         for (at, bytes) in shared {
-            parts.push(rest.split_to(at - taken));
+            if at > taken {
+                parts.push(rest.split_to(at - taken));
+            }
             parts.push(bytes);
             taken = at;
         }
@@ -125,5 +134,25 @@ impl Writer {
             parts.push(rest);
         }
         parts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_of_small_batches_is_not_copied() {
+        let batches: Vec<Bytes> = (0..100).map(|number| vec![number; 1_100].into()).collect();
+        let [shared, copied] = [true, false].map(|shares| {
+            let mut writer = Writer::new(shares);
+            writer.put(&[0; 4]);
+            writer.put_pieces(&batches);
+            writer.parts()
+        });
+
+        assert_eq!(shared.concat(), copied.concat());
+        let places = |parts: &[Bytes]| parts.iter().map(|part| part.as_ptr()).collect::<Vec<_>>();
+        assert_eq!(places(&shared[1..]), places(&batches));
     }
 }
