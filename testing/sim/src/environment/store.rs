@@ -118,11 +118,10 @@ impl Store {
         }
         let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
         let mut bytes = range.to_vec();
-        let rest = &mut bytes[narrow(chance.draw() % wide(range.len()))..];
-        if chance.one_in(2) {
-            rest[0] ^= 1 << (chance.draw() % 8);
-        } else {
-            rest.fill(0);
+        let (_, rest) = bytes.split_at_mut(narrow(chance.draw() % wide(range.len())));
+        match rest.first_mut().filter(|_| chance.one_in(2)) {
+            Some(first) => *first ^= 1 << (chance.draw() % 8),
+            None => rest.fill(0),
         }
         bytes.into()
     }

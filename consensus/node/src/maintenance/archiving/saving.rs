@@ -441,12 +441,16 @@ impl Saving {
         Ok(())
     }
 
+    /// The failure of a backup that cannot read records. It also asks for a drill, so that the health shows the loss.
     fn lost(&self, log: LogId, lost: Range<Offset>, why: impl Display) -> Setback {
-        let start = self.uploader.node.log_start(log);
-        match self.name_of(log).filter(|_| start.is_some_and(|start| start <= lost.start)) {
-            Some(channel) => Setback::Lost { channel, log, lost, why: why.to_string() },
-            None => Setback::waiting(format_args!("retention is removing records of log {log}")),
-        }
+        let node = &self.uploader.node;
+        let is_kept = node.log_start(log).is_some_and(|start| start <= lost.start);
+        let Some(channel) = self.name_of(log).filter(|_| is_kept) else {
+            return Setback::waiting(format_args!("retention is removing records of log {log}"));
+        };
+
+        node.doubt_archive(log, lost.start);
+        Setback::Lost { channel, log, lost, why: why.to_string() }
     }
 
     const fn check(&self) -> Check {

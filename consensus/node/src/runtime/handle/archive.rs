@@ -95,8 +95,8 @@ impl NodeHandle {
         Some(complete.map(|(name, _)| name).collect())
     }
 
-    /// Asks for a restore drill of a record that a client could not read. Does nothing unless this node leads the log, and
-    /// knows of no failed drill of it.
+    /// Asks for a restore drill of a record that a client or a backup could not read. Does nothing unless this node leads the
+    /// log, and knows of no failed drill of it.
     pub fn doubt_archive(&self, log: LogId, offset: Offset) {
         let leads = self.group_of(log).is_some_and(|group| self.leader(group) == Some(self.identity().node));
         if leads && self.failed_drills().iter().all(|(failed, _)| *failed != log) {

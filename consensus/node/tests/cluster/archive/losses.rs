@@ -108,6 +108,7 @@ async fn the_node_reads_the_archived_copy_back_before_it_removes_its_own() {
     assert!(archived.whole_until(archived.log).await >= start);
 }
 
+/// Regression: only the backup named the loss, and the cluster stayed healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_accepts_the_loss() {
     let archived = Archived::start(|_| {}).await;
@@ -119,6 +120,7 @@ async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_acce
     archived.damage(&format!("/pieces/{log}/{:020}-", 0)).await;
     let refused = archived.try_backup().await.unwrap_err();
     assert!(refused.contains("E1256") && refused.contains(&format!("records 0..{}", first.end)), "{refused}");
+    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.get() > 0).await;
 
     let group = archived.cluster.group_of(log);
     archived

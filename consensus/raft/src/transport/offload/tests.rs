@@ -1,6 +1,7 @@
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+
+use tidelog_testkit::eventually_async;
 
 use super::*;
 
@@ -12,6 +13,7 @@ struct Kernel {
     /// The port and the packets of each call.
     calls: Mutex<Vec<(u16, Vec<Vec<u8>>)>>,
     is_full: AtomicBool,
+    is_polled: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -20,6 +22,7 @@ struct Poller(Arc<Kernel>);
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.0.is_full.load(Ordering::Relaxed) {
+            self.0.is_polled.store(true, Ordering::Relaxed);
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -101,13 +104,7 @@ impl Sender {
 
     /// Each peer gets exactly the packets that the socket has taken for it, in their order.
     async fn assert_delivered(&self) {
-        let have_left = || locked(&self.socket.trains).is_empty();
-        let wait = async {
-            while !have_left() {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), wait).await.expect("a train has not left");
+        eventually_async("all trains have left", async || locked(&self.socket.trains).is_empty()).await;
 
         let calls = self.kernel.calls.lock().unwrap().clone();
         let with_port = |(port, packets): (u16, Vec<_>)| packets.into_iter().map(move |one| (port, one));
@@ -165,8 +162,8 @@ async fn a_full_buffer_of_the_kernel_stops_the_sender_and_loses_nothing() {
     assert!(!sender.send(1, PACKET, 100), "the train ends with a short packet");
     let calls = (0..100).take_while(|_| sender.send(2, PACKET, 10 * PACKET)).count();
     assert_eq!(calls, 4, "the train is full");
-    tokio::task::yield_now().await;
-    tokio::task::yield_now().await;
+    let is_waited_for = async || sender.kernel.is_polled.load(Ordering::Relaxed);
+    eventually_async("the task of a train waits for the kernel", is_waited_for).await;
 
     sender.kernel.is_full.store(false, Ordering::Relaxed);
     sender.assert_delivered().await;
