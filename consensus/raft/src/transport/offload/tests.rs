@@ -75,7 +75,7 @@ impl Sender {
     fn new() -> Self {
         let kernel = Arc::new(Kernel::default());
         Self {
-            socket: OffloadSocket::new(Arc::clone(&kernel) as _, Handle::current()),
+            socket: OffloadSocket::new(Arc::<Kernel>::clone(&kernel), Handle::current()),
             kernel,
             taken: Vec::new(),
         }
