@@ -20,8 +20,9 @@ import pytest
 from system.harness.pairs import alternate
 from system.harness.processes import run
 
-# Requests on each connection, in the short and in the long run.
-REQUESTS = {"services": (20, 120), "keyed": (20, 220)}
+# Requests on each connection, in the short and in the long run. Both must be long enough for work that a
+# node does once, and after a delay. Otherwise only the long run has it, and it counts as a cost of the requests.
+REQUESTS = {"services": (200, 600), "keyed": (20, 220)}
 # Rust code calls these, whatever the allocator is.
 ALLOCATORS = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"]
 # Valgrind turns each reading of the clock into a system call. At full speed it is none.
