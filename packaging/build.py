@@ -6,7 +6,8 @@
 2. cargo-deb packs them with the unit, as `[package.metadata.deb]` in frontends/tidelogd/Cargo.toml says.
 3. The tar file has the same folders, the unit, and the context for the image.
 
-The task fails if the Debian package is too large. OUT has only the results of this run.
+The results are for the architecture of this machine, and each has it in its name. OUT has only those of this run.
+The task fails if the Debian package is too large.
 """
 
 import email.utils
@@ -43,6 +44,15 @@ def output(*command, **options):
 def write(path, data):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(gzip.compress(data, mtime=0) if path.suffix == ".gz" else data)
+
+
+def workspace_version():
+    return tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+
+
+def write_checksums(folder, files):
+    sums = (f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in files)
+    (folder / "SHA256SUMS").write_text("".join(sums))
 
 
 def stage_programs(programs, stage, version):
@@ -138,7 +148,7 @@ def stage_image(stage):
         archive.addfile(state)
 
 
-def tar(stage, out, version, time):
+def tar(stage, out, version, machine, time):
     write(stage / "lib/systemd/system/tidelog.service", (PACKAGING / "tidelog.service").read_bytes())
     write(stage / "lib/sysusers.d/tidelog.conf", (PACKAGING / "tidelog.sysusers").read_bytes())
     stage_image(stage)
@@ -149,14 +159,14 @@ def tar(stage, out, version, time):
         entry.mode = 0o755 if entry.isdir() or entry.mode & 0o100 else 0o644
         return entry
 
-    name = f"tidelog-{version}-{platform.machine()}-linux"
+    name = f"tidelog-{version}-{machine}-linux"
     with gzip.GzipFile(out / f"{name}.tar.gz", "wb", compresslevel=6, mtime=0) as packed:
         with tarfile.open(fileobj=packed, mode="w") as archive:
             archive.add(stage, name, filter=neutral)
 
 
 def main(programs, out, cargo_deb, cyclonedx):
-    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    version, machine = workspace_version(), platform.machine()
     time = os.environ.get("SOURCE_DATE_EPOCH") or output("git", "log", "-1", "--format=%ct", cwd=ROOT).decode().strip()
     environment = os.environ | {"SOURCE_DATE_EPOCH": time}
     out.mkdir(parents=True, exist_ok=True)
@@ -170,9 +180,9 @@ def main(programs, out, cargo_deb, cyclonedx):
         documents = sboms(cyclonedx, scratch / "workspace", environment)
         stage_documents(stage, documents)
         package = debian(cargo_deb, stage, out, version, environment)
-        tar(stage, out, version, int(time))
+        tar(stage, out, version, machine, int(time))
         for name, document in documents.items():
-            write(out / f"{name}-{version}.cdx.json", document.encode())
+            write(out / f"{name}-{version}-{machine}.cdx.json", document.encode())
             print(f"{(stage / 'bin' / name).stat().st_size / 1e6:6.1f} MB  {name}, stripped")
     results = sorted(out.glob("tidelog*"))
     for file in results:
@@ -182,8 +192,7 @@ def main(programs, out, cargo_deb, cyclonedx):
             f"{package} has {package.stat().st_size} bytes, and the limit is {DEBIAN_BYTES_MAX}: "
             "package a build with the profile `dist`, or find the dependency that has grown"
         )
-    sums = (f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in results)
-    (out / "SHA256SUMS").write_text("".join(sums))
+    write_checksums(out, results)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
-# Builds the packages of a tag, installs and runs them, and keeps them as an artifact. It publishes nothing.
+# Builds and tests the packages for x86-64 and arm64. If both pass, it publishes those of a tag: see packaging/publish.py.
+# A run that you start by hand publishes nothing.
 # The programs need the C library of the container or a newer one, so the container is Debian 12.
 name: release
 
@@ -10,6 +11,9 @@ on:
 permissions:
   contents: read
 
+# Two runs for one tag would mix their files.
+concurrency: release-${{ github.ref }}
+
 env:
   # A fresh clone never uses the data for incremental builds.
   CARGO_INCREMENTAL: 0
@@ -20,7 +24,16 @@ env:
 
 jobs:
   packages:
-    runs-on: ubuntu-24.04
+    name: ${{ matrix.architecture }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - architecture: x86_64
+            runner: ubuntu-24.04
+          - architecture: aarch64
+            runner: ubuntu-24.04-arm
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container:
       image: rust:1.95-bookworm
@@ -30,6 +43,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - run: cargo xtask release-tag "$GITHUB_REF_NAME"
+        if: github.event_name == 'push'
       # Installs Compose.
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -37,6 +52,34 @@ jobs:
       - run: cargo xtask verify --install features packages
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: ${{ matrix.architecture }}
           path: target/packages/
           if-no-files-found: error
+          # For a repeated job.
+          overwrite: true
+
+  publish:
+    needs: packages
+    permissions:
+      contents: write
+      packages: write
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: rust:1.95-bookworm
+      # Buildah mounts file systems.
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # Makes a folder for each architecture.
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/downloads
+      # Compiles and installs all that the next step needs, without the token.
+      - run: cargo xtask publish --install --dry-run
+      - run: cargo xtask publish "$GITHUB_REF_NAME"
+        if: github.event_name == 'push'
+        env:
+          GH_TOKEN: ${{ github.token }}

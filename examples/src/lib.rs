@@ -1,1 +1,1 @@
-//! Small programs that show tidelog in use: `orders` and `embed` keep a log inside a program, `client` uses a cluster.
+//! Small programs that show tidelog in use: `orders` and `embed` keep a log inside a program, the others use a cluster.

@@ -33,7 +33,7 @@ OPTIONS = {
     "--provider": (path, "logins: another script for oidc-provider, with the same clients"),
     "--ids": (int, "transaction-ids: how many"),
     "--nodes": (int, "transaction-ids, logins: the size of the cluster"),
-    "--appends": (int, "http-retries: how many"),
+    "--appends": (int, "http-retries, linearizability: how many"),
     "--mebibytes": (int, "search-speed, encryption-speed, mirror-speed: the size of the channel"),
     "--jobs": (int, "queue-jobs: how many"),
     "--load": (path, "queue-speed, queue-delays: the program of queues/load, if it is built already"),

@@ -16,6 +16,8 @@ use crate::commands::channel::removal::Target;
 use crate::commands::clients::Connections;
 use crate::commands::cluster::arguments::{Cluster, Waiting};
 use crate::commands::cursor::Cursor;
+use crate::commands::dev::Dev;
+use crate::commands::dev::guard::Leftovers;
 use crate::commands::events::Events;
 use crate::commands::group::Group;
 use crate::commands::group::work::Work;
@@ -36,8 +38,8 @@ use crate::values::{
 
 /// tidelog: a durable, replicated stream log.
 ///
-/// `tidelog up` starts a cluster on this machine. All other commands that use a running cluster
-/// need its profile: give --profile FILE, set TIDELOG_PROFILE, or select one with `tidelog profile`.
+/// `tidelog dev` runs a node for development, which the other commands find by themselves. For any
+/// other cluster they need its profile: give --profile FILE, set TIDELOG_PROFILE, or select one with `tidelog profile`.
 ///
 /// Terms: a channel is a named stream with one or more partitions. Each partition is an ordered log
 /// of records, numbered by offset. A group is a set of replicas that agree by Raft: it replicates
@@ -46,7 +48,8 @@ use crate::values::{
 /// at the same offset, they hold the same records up to there.
 ///
 /// Exit codes: 0 success, 1 failure or damage found, 2 wrong usage, 3 no damage found but not
-/// everything could be verified (`segment verify`). `health` has a code for each level.
+/// everything could be verified (`segment verify`). `health` has a code for each level. 7: the
+/// condition of `produce --if-end` does not hold.
 ///
 /// Each error begins with a code, such as E1108. `tidelog explain CODE` prints its page.
 #[derive(Debug, Parser)]
@@ -67,6 +70,18 @@ pub(crate) struct Arguments {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Runs a node for development and tests, with Kafka on localhost:9092, HTTP and the console.
+    ///
+    /// It runs until Ctrl-C. Other commands use it meanwhile, unless you have given or selected a profile. Its
+    /// data is temporary unless you give --dir. Everybody on this machine may read and write without a login.
+    ///
+    /// With a command after `--`, it takes free ports, runs the command, cleans up, and exits with the
+    /// command's exit code. The command gets KAFKA_BOOTSTRAP_SERVERS, TIDELOG_HTTP_URL, TIDELOG_URL and
+    /// TIDELOG_PROFILE in its environment.
+    Dev(Dev),
+    /// Stops the nodes of a `tidelog dev` that has died. That command starts it.
+    #[command(hide = true)]
+    DevGuard(Leftovers),
     /// Starts a cluster of tidelogd processes with TLS on this machine.
     ///
     /// Creates the cluster if the directory has none. Otherwise it starts the nodes that are down
@@ -242,7 +257,9 @@ impl Command {
     pub(crate) const fn uses_selected_profile(&self) -> bool {
         !matches!(
             self,
-            Self::Up(_)
+            Self::Dev(_)
+                | Self::DevGuard(_)
+                | Self::Up(_)
                 | Self::Down(_)
                 | Self::RestartNode(_)
                 | Self::Demo(_)
@@ -394,6 +411,9 @@ pub(crate) enum Channel {
         /// `max.message.bytes` or `message.timestamp.type`. Can be repeated.
         #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
         set: Vec<(String, String)>,
+        /// A channel that exists already is no error. It keeps its partitions and settings.
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Changes the settings of a channel or its number of replicas, or adds partitions. The channel
     /// continues to take records.

@@ -17,6 +17,7 @@ pub(crate) mod cluster;
 pub(crate) mod consume;
 pub(crate) mod cursor;
 pub(crate) mod demo;
+pub(crate) mod dev;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod group;

@@ -28,7 +28,7 @@ error_table! {
     pub enum CliError {
         #[error(
             "E3201 no cluster profile: give --profile FILE or set TIDELOG_PROFILE, or select one with `tidelog profile use`; \
-             `tidelog up --dir D` creates a cluster and its profile D/client.toml"
+             `tidelog dev` runs a node that needs none, and `tidelog up --dir D` creates a cluster with the profile D/client.toml"
         )]
         NoProfile => NotCommitted,
         #[error(
@@ -70,6 +70,27 @@ error_table! {
              listens there, then repeat this command"
         )]
         PortsTaken { node: u64, first: u16, last: u16 } => NotCommitted,
+        #[error(
+            "E3550 {ports} is in use, perhaps by Kafka or by another `tidelog dev`; nothing was started: stop that program, \
+             choose other ports with --kafka-port and --base-port, or take free ones with `--base-port 0`"
+        )]
+        DevPortTaken { ports: String } => NotCommitted,
+        #[error(
+            "E3551 {}: this cluster runs already; nothing was started: use it, stop it first, or give another --dir",
+            dir.display()
+        )]
+        AlreadyRuns { dir: PathBuf } => NotCommitted,
+        #[error("E3552 cannot run `{program}`: {source}; check the name and PATH")]
+        NoCommand { program: String, source: io::Error } => NotCommitted,
+        #[error("E3553 `{program}` has ended with exit code {code}: read its own output")]
+        CommandFailed { program: String, code: u8 } => Unknown,
+        #[error(
+            "E3554 node {node} has ended while `tidelog dev` ran; last lines of its log: {last_lines}; repeat with --dir to \
+             keep the whole log"
+        )]
+        DevNodeEnded { node: u64, last_lines: String } => Unknown,
+        #[error("E3555 input: {0}; nothing was appended: remove the cause, then send the whole input again")]
+        ConditionalInput(InputError) => NotCommitted,
         #[error(
             "E3370 {}: is a copy of the folder of process {pid}, which still runs and has the cluster's ports; nothing was \
              started: stop the original cluster first, or read the copy with `tidelog segment` or `tidelog import`",
@@ -567,7 +588,7 @@ impl CliError {
     }
 
     /// 1 for a failure, 2 for wrong usage, 3 if `segment verify` could not verify everything or the health
-    /// is unknown, 4 to 6 for the levels of the health verdict.
+    /// is unknown, 4 to 6 for the levels of the health verdict, 7 for the conflict of a conditional append.
     pub(crate) fn exit_code(&self) -> ExitCode {
         if let Self::NotHealthy { level } = self {
             return ExitCode::from(match level {
@@ -576,6 +597,16 @@ impl CliError {
                 Level::Unavailable => 5,
                 Level::DataLost => 6,
             });
+        }
+        if let Self::CommandFailed { code, .. } = self {
+            return ExitCode::from(*code);
+        }
+        // As shells report it.
+        if let Self::NoCommand { source, .. } = self {
+            return ExitCode::from(if source.kind() == io::ErrorKind::NotFound { 127 } else { 126 });
+        }
+        if matches!(self, Self::Client(ClientError::Conflict { .. })) {
+            return ExitCode::from(7);
         }
         let is_wrong_usage = matches!(
             self,

@@ -46,6 +46,22 @@ pub(crate) fn link_unless_taken(path: &Path, target: &Path) -> Result<()> {
     }
 }
 
+/// Removes a symbolic link, if there is one. Anything else with that name stays.
+pub(crate) fn remove_link(path: &Path) -> Result<()> {
+    if path.is_symlink() { fs::remove_file(path).map_err(failed(path, "remove the link")) } else { Ok(()) }
+}
+
+/// Creates a new folder that only this user can enter.
+pub(crate) fn create_private_folder(path: &Path) -> Result<()> {
+    rustix::fs::mkdir(path, rustix::fs::Mode::RWXU)
+        .map_err(|errno| failed(path, "create the folder")(errno.into()))
+}
+
+/// Whether the file belongs to the user of this process.
+pub(crate) fn is_own(path: &Path) -> bool {
+    rustix::fs::stat(path).is_ok_and(|found| found.st_uid == rustix::process::geteuid().as_raw())
+}
+
 /// The absolute path of an existing file or folder.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(failed(path, "find it"))

@@ -38,8 +38,8 @@ use serde_json::json;
 use arguments::{Arguments, Command};
 use commands::access::{acl, quota, token, user};
 use commands::{
-    backup, bench, certs, channel, cluster, consume, cursor, demo, events, explain, group, health, import,
-    mirror, produce, restore, segment, status, transaction,
+    backup, bench, certs, channel, cluster, consume, cursor, demo, dev, events, explain, group, health,
+    import, mirror, produce, restore, segment, status, transaction,
 };
 use error::CliError;
 use online::Timeouts;
@@ -78,6 +78,8 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
     profile.map_or(Ok(()), |profile| cluster::named::check(&arguments.command, profile, names_profile))?;
     let client = || online::reach(profile, Timeouts::Work);
     match arguments.command {
+        Command::Dev(flags) => Box::pin(dev::run(flags, output)).await,
+        Command::DevGuard(leftovers) => dev::guard::run(leftovers).await,
         Command::Up(up) => commands::local::up(up, output).await,
         Command::Down(down) => commands::local::down(down, output).await,
         Command::RestartNode(restart) => commands::local::restart_node(restart, output).await,

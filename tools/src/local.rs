@@ -4,6 +4,7 @@
 //! D/cluster.toml     settings; written last, so if it exists, all files below exist too
 //! D/client.toml      profile for the other commands
 //! D/lock             held by the running command
+//! D/dev/lock         held by a running `tidelog dev`
 //! D/tls/             certificate authority and certificates
 //! D/kafka-tls/       the same for Kafka clients, after `up --kafka-tls`
 //! D/node-0/          config.toml, data/, log, process.toml
@@ -36,14 +37,14 @@ use crate::files;
 
 pub use admin::Page;
 pub use bring::{Brought, clear, start};
-pub(crate) use bring::{Stopped, Until, check_stopped, restart_node, stop};
+pub(crate) use bring::{Stopped, Until, check_stopped, kill_all, restart_node, start_with, stop};
 pub(crate) use change::{NewNode, add_node, begun_node, end_node, make_node, replace_node};
 pub(crate) use kafka::{JAVA_TIMEOUTS, PARTITIONER, TIMEOUTS};
 pub use layout::{Layout, Shape};
-pub(crate) use ports::is_remote;
+pub(crate) use ports::{BlockClaim, is_remote};
 pub use ports::{NodeAddresses, PORTS, free_block_in};
-pub(crate) use process::Ending;
 pub use process::NodeProcess;
+pub(crate) use process::{Ending, has_ended, send_signal};
 
 /// The server program next to this one.
 pub(crate) fn server_beside() -> Result<PathBuf> {

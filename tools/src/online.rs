@@ -42,7 +42,7 @@ pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
 
 /// Asks nodes for their reports, all at once, so that several timeouts do not add up.
 pub(crate) async fn ask(client: &Client, nodes: Vec<NodeId>, logs: bool) -> Answers {
-    let ask = |node| async move { (node, client.node_status(node, logs).await) };
+    let ask = |node| async move { (node, client.admin().node_status(node, logs).await) };
     join_all(nodes.into_iter().map(ask)).await.into_iter().collect()
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn client_of(profile: Profile, timeouts: Timeouts) -> Result<Client> 
 
 /// What people call the cluster: its name, or else the first digits of its id.
 pub(crate) async fn cluster_name(client: &Client) -> String {
-    let answered = tokio::time::timeout(NAME_WITHIN, Box::pin(client.cluster_name())).await;
+    let answered = tokio::time::timeout(NAME_WITHIN, Box::pin(client.admin().cluster_name())).await;
     ClusterName::or_id(answered.ok().and_then(|name| name.ok()?), client.cluster_id())
 }
 
@@ -106,7 +106,7 @@ pub(crate) async fn tell_name_after(command: impl Future<Output = Result<()>>) -
 /// Begins to ask for the name, if the command runs in [`tell_name_after`].
 fn note_reached(client: &Client) {
     let (id, client) = (client.cluster_id(), client.clone());
-    let asked = async move { Box::pin(client.cluster_name()).await.ok()? };
+    let asked = async move { Box::pin(client.admin().cluster_name()).await.ok()? };
     CHANGED.try_with(|changed| changed.set(Some((id, tokio::spawn(asked))))).unwrap_or_default();
 }
 

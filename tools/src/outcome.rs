@@ -47,7 +47,9 @@ impl Command {
             Self::Cluster(Cluster::Rebalance(asked)) => !asked.dry_run,
             Self::Cluster(Cluster::Recover(recover)) => recover.accept_loss,
             Self::Cluster(cluster) => !matches!(cluster, Cluster::Status | Cluster::Compare(_)),
-            Self::Up(_)
+            Self::Dev(_)
+            | Self::DevGuard(_)
+            | Self::Up(_)
             | Self::Down(_)
             | Self::RestartNode(_)
             | Self::Demo(_)

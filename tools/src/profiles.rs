@@ -6,6 +6,7 @@
 //! Not here: how a profile is read (`tidelog_client::Profile`).
 
 pub(crate) mod command;
+pub(crate) mod dev;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -44,9 +45,13 @@ fn folder() -> Option<PathBuf> {
     Some(base.join("tidelog"))
 }
 
-/// The file that `--profile` means: a file or a profile of that name, if only one exists. Without `given`, the
-/// selected profile if the command `may_default`.
+/// The file that `--profile` means: a file or a profile of that name, if only one exists. Without `given`, a
+/// command that `may_default` gets the selected profile, or else that of a running `tidelog dev`.
 pub(crate) fn resolve(given: Option<PathBuf>, may_default: bool) -> Result<Option<PathBuf>> {
+    Ok(named_or_selected(given, may_default)?.or_else(|| may_default.then(dev::profile)?))
+}
+
+fn named_or_selected(given: Option<PathBuf>, may_default: bool) -> Result<Option<PathBuf>> {
     let name = given.as_deref().and_then(Path::to_str).filter(|name| is_name(name));
     let needs_list = match &given {
         Some(_) => name.is_some(),

@@ -104,7 +104,7 @@ impl Node {
         let profile = Profile::load(&layout.profile())?;
         let client =
             host.runtime.block_on(async { Client::new(profile.clone(), ClientOptions::default()) })?;
-        let pid = host.runtime.block_on(client.node_status(NodeId(0), false))?.pid;
+        let pid = host.runtime.block_on(client.admin().node_status(NodeId(0), false))?.pid;
         Ok(Self { client, profile, kafka: layout.addresses(0)?.kafka, pid, host })
     }
 
@@ -112,7 +112,7 @@ impl Node {
     pub(super) fn create(&self, name: &str, partitions: u32) -> Result<()> {
         let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
         let created = self.host.runtime.block_on(async {
-            self.client.create_channel(new).await?;
+            self.client.admin().create_channel(new).await?;
             self.client.producer(name, ProducerOptions::default()).await
         });
         created.map(drop).context(format!("make the channel {name}"))

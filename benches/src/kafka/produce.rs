@@ -180,7 +180,7 @@ async fn produce_natively(producer: Arc<Producer>, record: NewRecord, limit: Lim
             drop(producer.send(record.clone()).await?);
         }
     }
-    producer.flush().await;
+    producer.flush().await?;
     Ok(producer.summary().records() - before)
 }
 

@@ -18,7 +18,7 @@ use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::TransactionRefusal;
 use tidelog_wire::codes::{Coded, ErrorText};
 use tidelog_wire::ids::{
-    CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
+    CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs,
 };
 use tidelog_wire::keys::KeyId;
 
@@ -122,6 +122,13 @@ pub enum BrokerError {
         }
     )]
     PartlyAppended { open: String, cause: String, has_key: bool },
+    #[error(
+        "E2184 partition {partition} ends at offset {end}, but the append expects {expected}; nothing was appended: read the \
+         partition up to its end, and decide again"
+    )]
+    Conflict { partition: Partition, expected: Offset, end: Offset },
+    #[error("E2185 the condition of the append is not valid: {reason}; nothing was appended: {next}")]
+    InvalidCondition { reason: String, next: &'static str },
     #[error(
         "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
     )]
@@ -383,6 +390,10 @@ impl BrokerError {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
             Self::KeyReused { .. } => (ErrorCode::KeyReused, Retry::Never),
+            Self::Conflict { expected, end, .. } => {
+                (ErrorCode::Conflict { expected: *expected, end: *end }, Retry::Never)
+            }
+            Self::InvalidCondition { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             // Only an operator ends this state. The request itself is valid, so HTTP clients get 503 and keep their records.
             Self::Mirrored { .. } | Self::ReadOnly { .. } => (ErrorCode::NotReady, Retry::Never),
             Self::TooManyKeys { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: KEYS_FULL_MS }),
@@ -447,6 +458,9 @@ impl BrokerError {
         match refusal {
             Refusal::TooManyProducers { active, .. } => Self::TooManyProducers { log, active: *active },
             Refusal::KeyReused { content } => Self::KeyReused { content: *content },
+            Refusal::Conflict { expected, end } => {
+                Self::Conflict { partition: log.partition, expected: *expected, end: *end }
+            }
             Refusal::TooManyKeys { kept } => Self::TooManyKeys { log, kept: *kept },
             Refusal::OtherPartitions { .. } => Self::UnknownLog { log, reason: refusal.to_string() },
             Refusal::LogUnknown { .. } | Refusal::OwnerMissing { .. } => {

@@ -136,7 +136,7 @@ pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
 pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
 pub use settings::{LocalSettings, Section};
-pub use tidelog_messages::protocol::Isolation;
+pub use tidelog_messages::protocol::{Condition, Isolation};
 pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions};
 
 /// The API of a node for one client of a front-end. It has the methods of that client's [`Context`], too.

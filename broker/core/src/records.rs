@@ -31,6 +31,7 @@ pub(crate) mod budget;
 pub(crate) mod channel_appends;
 mod checks;
 pub(crate) mod committed;
+mod conditions;
 mod copies;
 mod copy_keys;
 mod decryption;

@@ -120,7 +120,7 @@ impl Broker {
         if let Request::Queues(request) = request {
             return self.queues().answer(request, payload).await;
         }
-        if !matches!(request, Request::Produce { .. } | Request::Copy { .. }) {
+        if !request.appends_batch() {
             return self.answer(request).await;
         }
         self.records().append(&request, payload).await.await.map(Answer::from)
@@ -242,9 +242,11 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
             .await
             .map(Answer::Config),
         Request::Append(_) => Err(invalid_request!("only nodes send Append")),
-        Request::Produce { .. } | Request::Copy { .. } | Request::Fetch(_) | Request::Echo { .. } => {
-            Err(invalid_request!("{} needs a payload", request.name()))
-        }
+        Request::Produce { .. }
+        | Request::ProduceIf { .. }
+        | Request::Copy { .. }
+        | Request::Fetch(_)
+        | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.name())),
     }
 }
 

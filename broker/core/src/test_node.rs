@@ -285,7 +285,7 @@ fn builder_with(values: &[&str]) -> BatchBuilder {
 pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, value: &str) -> ProducerEpoch {
     let producer = once_ready(async || broker.transactions().init(id, 600_000, None).await).await.unwrap();
     let (channel, records) = (crate::ChannelRef::Name(channel), transactional_batch_of(producer, value));
-    let batch = crate::PartitionBatch { channel, partition: 0, records, refusal: None };
+    let batch = crate::PartitionBatch::new(channel, 0, records);
     let pipeline = broker.records().pipeline();
     let produced = pipeline
         .produce(Some(crate::InTransaction { id, protocol: crate::Protocol::New }), vec![batch], TIMEOUT)

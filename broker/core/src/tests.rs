@@ -548,6 +548,7 @@ async fn an_idle_node_takes_a_request_for_many_partitions() {
         channel: ChannelRef::Name("wide"),
         partition,
         records: batch_of(&["x"]),
+        condition: None,
         refusal: None,
     };
     let batches = (0..PARTITIONS.cast_signed()).map(batch).collect();

@@ -60,7 +60,7 @@ const APPEND_AS: u8 = 14;
 /// The number of [`Command::Bundle`].
 const BUNDLE: u8 = 21;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 8] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16, 19, BUNDLE];
+const WITH_BATCH: [u8; 9] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16, 19, BUNDLE, 22];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -163,6 +163,17 @@ encode_enum! {
             appends: Vec<BundledAppend> as list BUNDLED_APPENDS_MAX,
             batches: Bytes as elsewhere InData,
         } since 3,
+        /// Appends a batch only if the log ends at `end`. With a `key` it is otherwise as `AppendOnce`, and without one as
+        /// `AppendAs`. A duplicate is confirmed wherever the log ends. Data groups only.
+        22 = AppendIf {
+            log: LogId,
+            append_time: TimestampMs,
+            owner: Owner,
+            end: Offset,
+            key: Option<IdempotencyKey>,
+            resumes: Option<bool>,
+            batch: Bytes as elsewhere InData,
+        } since 3,
     }
 }
 
@@ -222,6 +233,7 @@ impl Command {
         | Self::Resume { log, batch, .. }
         | Self::AppendAs { log, batch, .. }
         | Self::AppendOnce { log, batch, .. }
+        | Self::AppendIf { log, batch, .. }
         | Self::Copy { log, batch, .. }
         | Self::AppendInTransaction { log, batch, .. } = self
         {
@@ -254,6 +266,7 @@ impl Command {
         | Self::Resume { batch, .. }
         | Self::AppendAs { batch, .. }
         | Self::AppendOnce { batch, .. }
+        | Self::AppendIf { batch, .. }
         | Self::Copy { batch, .. }
         | Self::Mirror { batches: batch, .. }
         | Self::Bundle { batches: batch, .. }
@@ -279,7 +292,7 @@ fn is_transactional(batch: &[u8]) -> bool {
 /// |  2 |    1 | `kind`    | which command                                        |
 /// |  3 |    1 | reserved  | zero, enforced                                       |
 ///
-/// A command with a batch (kinds 1 to 3, 11, 14, 16 and 19) has its other fields in the context, and its `data` is the batch.
+/// A command with a batch (kinds 1 to 3, 11, 14, 16, 19 and 22) has its other fields in the context, and its `data` is the batch.
 /// These fields begin with:
 ///
 /// | at | size | field         | meaning                                          |

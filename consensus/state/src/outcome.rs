@@ -409,5 +409,8 @@ encode_enum! {
         /// The trial of cluster settings has ended, or is out of date.
         #[error("another change of the cluster settings has come between, or the trial has timed out; repeat the command")]
         71 = StaleSettings,
+        /// The log does not end where a conditional append has expected.
+        #[error("the log ends at offset {end}, but the append expects {expected}")]
+        72 = Conflict { expected: Offset, end: Offset },
     }
 }

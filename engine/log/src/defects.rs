@@ -340,6 +340,11 @@ defects! {
     /// The archive gets a segment before the key file that it needs.
     SegmentBeforeKey,
 
+    /// The leader tests the condition of an append before its proposal, and leaves it out of the entry.
+    ConditionAtProposal,
+    /// Apply tests the condition of an append before it looks for a duplicate.
+    ConditionBeforeDuplicate,
+
     /// `ListOffsets` finds a record by its time, and does not return that time.
     TimeWithoutTimestamp,
     /// `CreatePartitions` adds the partitions although the client only asks whether it could.

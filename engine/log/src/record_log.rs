@@ -16,7 +16,7 @@ mod wake;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use tidelog_wire::batch::Codec;
+use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORDS_MAX};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits, Pushed};
@@ -27,7 +27,7 @@ use crate::directory::error::OpenError;
 use crate::embedded::{BatchLog, Engine};
 use crate::encryption::NoKeys;
 use crate::locks::Arc;
-use crate::log::OldSegments;
+use crate::log::{Appended, OldSegments};
 use crate::report::RecoveryReport;
 use crate::storage::os::OsStorage;
 use error::Error;
@@ -134,11 +134,7 @@ impl Log {
     /// - [`Error::GroupTooLarge`], [`Error::Encode`], [`Error::Key`], [`Error::Refused`]: nothing was appended.
     /// - [`Error::InDoubt`]: the group may or may not be in the log.
     pub fn append<R: AsRef<[u8]>>(&self, group: impl IntoIterator<Item = R>) -> Result<u64, Error> {
-        let mut batch = self.new_group();
-        for record in group {
-            batch.push(&NewRecord { value: record.as_ref(), ..NewRecord::default() })?;
-        }
-        self.commit(batch)
+        self.commit(self.group_of_values(group)?, None)
     }
 
     /// Appends a group of records with keys, headers or times of their own: see [`Log::append`].
@@ -146,9 +142,54 @@ impl Log {
     /// # Errors
     /// As [`Log::append`].
     pub fn append_records(&self, group: &[NewRecord<'_>]) -> Result<u64, Error> {
-        let mut batch = self.new_group();
-        group.iter().try_for_each(|record| batch.push(record))?;
-        self.commit(batch)
+        self.commit(self.group_of_records(group)?, None)
+    }
+
+    /// As [`Log::append`], but only if the log ends at the offset `end`. So no other thread has appended since the caller
+    /// has read up to there.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir()?;
+    /// use tidelog_engine::{Error, Log, Retention};
+    ///
+    /// let log = Log::open(directory.path().join("account"), Retention::All)?;
+    /// let end = log.end();
+    /// log.append_if(end, ["withdraw 70"])?;
+    /// assert!(matches!(log.append_if(end, ["withdraw 50"]), Err(Error::Conflict { end: 1, .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// - [`Error::Conflict`]: nothing was appended. [`Log::read`] now returns the records up to the end that it names.
+    /// - Those of [`Log::append`].
+    pub fn append_if<R: AsRef<[u8]>>(
+        &self,
+        end: u64,
+        group: impl IntoIterator<Item = R>,
+    ) -> Result<u64, Error> {
+        self.commit(self.group_of_values(group)?, Some(Offset(end)))
+    }
+
+    /// As [`Log::append_if`], for records with keys, headers or times of their own.
+    ///
+    /// # Errors
+    /// As [`Log::append_if`].
+    pub fn append_records_if(&self, end: u64, group: &[NewRecord<'_>]) -> Result<u64, Error> {
+        self.commit(self.group_of_records(group)?, Some(Offset(end)))
+    }
+
+    fn group_of_values<R: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = R>) -> Result<Group, Error> {
+        let mut group = self.new_group();
+        for value in values {
+            group.push(&NewRecord { value: value.as_ref(), ..NewRecord::default() })?;
+        }
+        Ok(group)
+    }
+
+    fn group_of_records(&self, records: &[NewRecord<'_>]) -> Result<Group, Error> {
+        let mut group = self.new_group();
+        records.iter().try_for_each(|record| group.push(record))?;
+        Ok(group)
     }
 
     fn new_group(&self) -> Group {
@@ -157,16 +198,42 @@ impl Log {
         Group { batch: BatchBuilder::new(self.codec, limits), now: self.now() }
     }
 
-    fn commit(&self, Group { batch, .. }: Group) -> Result<u64, Error> {
+    fn commit(&self, Group { batch, .. }: Group, expected_end: Option<Offset>) -> Result<u64, Error> {
         if batch.is_empty() {
-            return Ok(self.end());
+            let end = self.end();
+            return match expected_end.map(Offset::get) {
+                Some(expected) if expected != end => Err(Error::Conflict { expected, end }),
+                Some(_) | None => Ok(end),
+            };
         }
         let batch = self.readers.keys.stored(batch.build(None)?)?;
         // The caller's iterator may have taken long, so the group is younger than its records.
         let now = self.now();
         self.cleaner.enforce(&self.log, now)?;
-        let appended = self.log.append_durable(&batch, now).map_err(Error::of_append)?;
+        let appended = match expected_end {
+            Some(expected) => self.append_durable_if(expected, &batch, now)?,
+            None => self.log.append_durable(&batch, now).map_err(Error::of_append)?,
+        };
         Ok(appended.base_offset.get())
+    }
+
+    fn append_durable_if(
+        &self,
+        expected: Offset,
+        batch: &Batch,
+        now: TimestampMs,
+    ) -> Result<Appended, Error> {
+        match self.log.append_if(expected, batch, now).map_err(Error::of_append)? {
+            Ok(appended) => {
+                self.log.sync().map_err(Error::InDoubt)?;
+                Ok(appended)
+            }
+            Err(end) => {
+                // The caller will read the records of the winner, and readers see only durable ones.
+                self.log.sync()?;
+                Err(Error::Conflict { expected: expected.get(), end: end.get() })
+            }
+        }
     }
 
     /// Reads the records from offset `from` up to the present end of the log.

@@ -24,6 +24,7 @@ use crate::limits;
 mod borrowed;
 mod builder;
 mod compress;
+mod condition;
 mod encoded;
 mod error;
 mod retain;
@@ -35,6 +36,7 @@ mod verify;
 
 pub use borrowed::BorrowedRecord;
 pub use builder::{BatchBuilder, BuilderLimits, Pushed};
+pub use condition::{EXPECTED_OFFSET, HeaderCondition};
 pub use encoded::{EncodedRecord, EncodedRecords, with_records};
 pub use error::{BuildError, CodecMissing, RecordsError, RetainError};
 pub use retain::retain;

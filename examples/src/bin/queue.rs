@@ -21,9 +21,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let producer = client.producer(channel, ProducerOptions::default()).await?;
     for address in ["ada@example.com", "busy@example.com", "no address"] {
-        producer.send(NewRecord::value(address)).await?.delivered().await?;
+        producer.send(NewRecord::value(address)).await?.await?;
     }
-    producer.close().await;
+    producer.close().await?;
 
     // The group has the name of the channel. All workers of a group share its records.
     let worker = client.worker(channel, WorkerOptions::new(channel)).await?;

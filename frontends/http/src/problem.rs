@@ -10,6 +10,7 @@ use tidelog_messages::protocol::{ErrorCode, ErrorReply, RequestError, Retry, Tok
 use tidelog_operations::OperationError;
 use tidelog_server::SessionError;
 use tidelog_wire::codes::{Code, Coded};
+use tidelog_wire::ids::Offset;
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub(crate) struct Problem {
     pub(crate) message: String,
     /// Whether a login, possibly as another user, would help.
     pub(crate) login_helps: bool,
+    /// After a conflict, the offset at which the partition ends.
+    pub(crate) end: Option<Offset>,
 }
 
 /// Why a request has failed.
@@ -31,6 +34,9 @@ pub(crate) struct ErrorBody<'a> {
     code: String,
     /// What is wrong, whether something was done, and the next step.
     error: &'a str,
+    /// With status 412, the offset at which the partition ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    end: Option<Offset>,
 }
 
 /// The errors of admin HTTP itself. All others come from the broker.
@@ -108,7 +114,7 @@ impl Problem {
     /// The problem with the code and the message of `error`. A login helps if the status asks for one.
     pub(crate) fn new(status: StatusCode, error: &(impl Coded + std::fmt::Display)) -> Self {
         let login_helps = status == StatusCode::UNAUTHORIZED;
-        Self { status, code: error.code(), message: error.to_string(), login_helps }
+        Self { status, code: error.code(), message: error.to_string(), login_helps, end: None }
     }
 
     /// The request breaks a rule. `reason` names the field, what was found and what is allowed.
@@ -178,6 +184,7 @@ impl From<ErrorReply> for Problem {
             _ if retry == Retry::MayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
             ErrorCode::TimedOutMayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
             ErrorCode::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
+            ErrorCode::Conflict { .. } => StatusCode::PRECONDITION_FAILED,
             ErrorCode::Unauthorized => StatusCode::FORBIDDEN,
             ErrorCode::UnknownChannel | ErrorCode::NotSubscribed => StatusCode::NOT_FOUND,
             ErrorCode::BatchTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -200,7 +207,8 @@ impl From<ErrorReply> for Problem {
             | ErrorCode::DiskFull
             | ErrorCode::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self { status, code: number, message, login_helps: status == StatusCode::FORBIDDEN }
+        let end = if let ErrorCode::Conflict { end, .. } = code { Some(end) } else { None };
+        Self { status, code: number, message, login_helps: status == StatusCode::FORBIDDEN, end }
     }
 }
 
@@ -243,7 +251,7 @@ impl From<OperationError> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let code = self.code.map(String::from).unwrap_or_default();
-        let body = Json(ErrorBody { code, error: &self.message });
+        let body = Json(ErrorBody { code, error: &self.message, end: self.end });
         let mut response = (self.status, body).into_response();
         if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

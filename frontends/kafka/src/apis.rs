@@ -106,7 +106,7 @@ pub(super) async fn begin(
             client.is_held.store(true, Ordering::Relaxed);
         }
         let is_held = is_silent && client.is_held.load(Ordering::Relaxed);
-        let answer = produce::begin(&client, version, request, is_held).await;
+        let answer = produce::begin(&client, &header, request, is_held).await;
         let later = Box::pin(async move {
             let mut response = answer.await;
             if !is_silent {

@@ -206,6 +206,9 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::InvalidDeliveryTime { .. }
         | BrokerError::NoDelays { .. }
         | BrokerError::KeyReused { .. } => ErrorCode::INVALID_RECORD,
+        // Clients fail the batch without a retry, and no other refusal of a batch has this code.
+        BrokerError::Conflict { .. } => ErrorCode::OFFSET_OUT_OF_RANGE,
+        BrokerError::InvalidCondition { .. } => ErrorCode::INVALID_RECORD,
         // Clients fail the batch. After `DUPLICATE_SEQUENCE_NUMBER` they would report a success, and
         // `OUT_OF_ORDER_SEQUENCE_NUMBER` ends some producers, while others hide it.
         BrokerError::OtherRecords { .. } => ErrorCode::INVALID_RECORD,

@@ -2,7 +2,10 @@
 //!
 //! | the client sends | the node |
 //! |---|---|
-//! | no certificate, one of another authority, or another ALPN | fails the TLS handshake, and counts the connection as refused |
+//! | a certificate of another authority, or another ALPN | fails the TLS handshake, and counts the connection as refused |
+//! | no certificate, and a wrong password or token | closes with [`CLOSE_LOGIN`] and the error as text |
+//! | a password or a token that ends, at any time | closes with [`CLOSE_LOGIN`] and the reason as text |
+//! | a request after a login, while the node is cut off | closes with [`CLOSE_NOT_GREETED`] and the reason as text |
 //! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CLOSE_CERTIFICATE`] and the error as text |
 //! | no hello within [`ConnectionLimits::hello`](tidelog_server::session::ConnectionLimits::hello) | closes the connection with [`CLOSE_NOT_GREETED`] |
 //! | a certificate whose holder has its share of the connections | closes with [`CLOSE_NOT_GREETED`] and the reason as text |
@@ -29,13 +32,14 @@ use tidelog_wire::limits::TEXT_BYTES_MAX;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::login::{self, Refusal as LoginRefusal};
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{
-    CLOSE_CERTIFICATE, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, Shared,
+    CLOSE_CERTIFICATE, CLOSE_LOGIN, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, Shared,
     WRITER_WINDOW_STREAMS, window,
 };
 use tidelog_broker::{ListedConnection, Principal};
-use tidelog_server::session::{Authority, Ended, Login, Session};
+use tidelog_server::session::{Authority, Ended, Login, Revocation, Session};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -51,7 +55,7 @@ pub(super) struct Peer {
     /// The address that the handshake has proven.
     from: SocketAddr,
     pub(super) shared: Arc<Shared>,
-    /// That of the holder of the client's certificate.
+    /// That of the holder of the client's certificate, or of its user.
     pub(super) session: Session,
     /// Unanswered requests.
     pub(super) requests: Arc<Semaphore>,
@@ -86,6 +90,14 @@ impl Peer {
         Err(StreamEnd::Gone)
     }
 
+    /// Closes the connection of a user if this node is cut off, because the password may have changed meanwhile.
+    pub(super) fn check_confirmed(&self) -> Result<(), StreamEnd> {
+        self.session.check_confirmed().map_err(|error| {
+            close(&self.connection, CLOSE_NOT_GREETED, &error.to_string());
+            StreamEnd::Gone
+        })
+    }
+
     /// Widens the receive window once the client may write.
     pub(super) fn widen_window(&self) {
         if !self.is_writer.load(Ordering::Relaxed) && self.session.broker().may_write() {
@@ -117,29 +129,29 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         }
     };
     let counts = shared.clients.observer().counts();
-    let holder = tidelog_tls::peer_holder(&connection, shared.credentials.cluster());
-    let (holder, certificate) =
-        match holder.and_then(|holder| Ok((holder, shared.credentials.peer(&connection)?))) {
-            Ok(found) => found,
-            Err(error) => {
-                counts.connections_refused.inc();
-                return close(&connection, CLOSE_PROTOCOL, &error.to_string());
-            }
-        };
-    let principal = match &holder {
-        Holder::Client(name) => Some(Principal::Client(name.clone())),
-        // Nodes are part of the cluster.
-        Holder::Node(_) | Holder::Authority => None,
+    let identified = if connection.peer_identity().is_some() {
+        certified(&connection, &shared).map(|login| (login, None))
+    } else {
+        let logged_in = Box::pin(login::log_in(&connection, from.ip(), &shared)).await;
+        logged_in.map(|(login, greeting)| (login, Some(greeting)))
     };
-    let authority = Authority::Cluster(shared.credentials.clone());
-    let peer =
-        match shared.clients.open(Login::Certificate { holder: principal, certificate, authority }, from) {
-            Ok(session) => Arc::new(Peer::new(connection.clone(), from, session, Arc::clone(&shared))),
-            Err(error) => {
-                counts.connections_refused.inc();
-                return close(&connection, CLOSE_NOT_GREETED, &error.to_string());
-            }
-        };
+    let (login, greeting) = match identified {
+        Ok(identified) => identified,
+        // A client that looks for one node leaves the others after their handshake.
+        Err(_) if connection.close_reason().is_some() => return,
+        Err(LoginRefusal(code, reason)) => {
+            counts.connections_refused.inc();
+            return close(&connection, code, &reason);
+        }
+    };
+    let holder = login.principal().map_or_else(|| "a node".to_owned(), |principal| principal.to_string());
+    let peer = match shared.clients.open(login, from) {
+        Ok(session) => Arc::new(Peer::new(connection.clone(), from, session, Arc::clone(&shared))),
+        Err(error) => {
+            counts.connections_refused.inc();
+            return close(&connection, CLOSE_NOT_GREETED, &error.to_string());
+        }
+    };
     counts.connections_opened.inc();
     let listed = peer.session.broker().list_connection(ClientProtocol::Native, from);
     tracing::debug!(%from, %holder, "a native connection is open");
@@ -147,7 +159,10 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         // First, so that a revoked client gets no welcome.
         biased;
         ended = peer.session.ended() => match ended {
-            Ended::Revoked(error) => {
+            Ended::Revoked(error @ (Revocation::UserChanged | Revocation::TokenExpired)) => {
+                close(&connection, CLOSE_LOGIN, &error.to_string());
+            }
+            Ended::Revoked(error @ Revocation::Certificate(_)) => {
                 counts.connections_refused.inc();
                 peer.session.broker().access().log_certificate_refused(&error.to_string());
                 close(&connection, CLOSE_CERTIFICATE, &error.to_string());
@@ -158,7 +173,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
                 close(&connection, CLOSE_STALLED, &error.to_string());
             }
         },
-        ended = converse(&peer, &listed) => if let Err(error) = ended {
+        ended = converse(&peer, &listed, greeting) => if let Err(error) = ended {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
             close(&connection, CLOSE_PROTOCOL, &error.to_string());
@@ -167,14 +182,50 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
     counts.connections_closed.inc();
 }
 
+/// The login of a client that has presented a certificate.
+fn certified(connection: &Connection, shared: &Shared) -> Result<Login, LoginRefusal> {
+    let refused = |error: tidelog_tls::TlsError| LoginRefusal(CLOSE_PROTOCOL, error.to_string());
+    let holder = match tidelog_tls::peer_holder(connection, shared.credentials.cluster()).map_err(refused)? {
+        Holder::Client(name) => Some(Principal::Client(name)),
+        // Nodes are part of the cluster.
+        Holder::Node(_) | Holder::Authority => None,
+    };
+    let certificate = shared.credentials.peer(connection).map_err(refused)?;
+    Ok(Login::Certificate { holder, certificate, authority: Authority::Cluster(shared.credentials.clone()) })
+}
+
 pub(super) fn close(connection: &Connection, code: VarInt, reason: &str) {
     connection.close(code, reason.as_bytes());
 }
 
-/// Exchanges the hellos, then accepts streams until the connection closes.
-async fn converse(peer: &Arc<Peer>, listed: &ListedConnection) -> Result<(), ProtocolError> {
+/// The hello of a client, and the stream on which it has come.
+pub(super) struct Greeting {
+    hello: Hello,
+    send: SendStream,
+    pub(super) reader: FrameReader<RecvStream>,
+}
+
+impl Greeting {
+    /// `None` if the client has gone.
+    pub(super) async fn receive(connection: &Connection) -> Result<Option<Self>, ProtocolError> {
+        let Ok((send, receive)) = connection.accept_bi().await else { return Ok(None) };
+        let mut reader = FrameReader::new(receive, HELLO_LIMITS);
+        match reader.next(async |_| Ok(None)).await {
+            Ok(Some((frame, _))) => Ok(Some(Self { hello: Hello::decode(&frame)?, send, reader })),
+            Ok(None) | Err(StreamEnd::Gone) => Ok(None),
+            Err(StreamEnd::Broken(error)) => Err(error),
+        }
+    }
+}
+
+/// Exchanges the hellos, then accepts streams until the connection closes. A login has `received` the hello already.
+async fn converse(
+    peer: &Arc<Peer>,
+    listed: &ListedConnection,
+    received: Option<Greeting>,
+) -> Result<(), ProtocolError> {
     let hello = peer.shared.clients.limits().hello;
-    let Ok(greeted) = timeout(hello, greet(peer, listed)).await else {
+    let Ok(greeted) = timeout(hello, greet(peer, listed, received)).await else {
         close(&peer.connection, CLOSE_NOT_GREETED, &format!("no hello arrived within {hello:?}"));
         return Ok(());
     };
@@ -192,15 +243,13 @@ async fn converse(peer: &Arc<Peer>, listed: &ListedConnection) -> Result<(), Pro
 async fn greet(
     peer: &Peer,
     listed: &ListedConnection,
+    received: Option<Greeting>,
 ) -> Result<Option<(SendStream, FrameReader<RecvStream>)>, ProtocolError> {
-    let Ok((send, receive)) = peer.connection.accept_bi().await else { return Ok(None) };
-    let mut reader = FrameReader::new(receive, HELLO_LIMITS);
-    let frame = match reader.next(async |_| Ok(None)).await {
-        Ok(Some((frame, _))) => frame,
-        Ok(None) | Err(StreamEnd::Gone) => return Ok(None),
-        Err(StreamEnd::Broken(error)) => return Err(error),
+    let greeting = match received {
+        Some(greeting) => Some(greeting),
+        None => Greeting::receive(&peer.connection).await?,
     };
-    let hello = Hello::decode(&frame)?;
+    let Some(Greeting { hello, mut send, mut reader }) = greeting else { return Ok(None) };
     listed.set_software(&hello.client);
     let Some(identity) = peer.shared.clients.observer().identity() else {
         close(&peer.connection, CLOSE_NOT_GREETED, "this node is not ready yet: retry shortly");
@@ -227,7 +276,6 @@ async fn greet(
         boot_epoch: identity.boot_epoch,
         limits: server_limits(peer),
     };
-    let mut send = send;
     if !put(&mut send, &HelloAnswer::Welcome(welcome)).await? {
         return Ok(None);
     }

@@ -1,7 +1,7 @@
-//! The front-end for tidelog's native protocol: QUIC with mutual TLS. Add [`Native`] to a server.
+//! The front-end for tidelog's native protocol: QUIC with TLS. Add [`Native`] to a server.
 //!
-//! 1. Client and node show certificates of the cluster's authority. Otherwise the TLS handshake
-//!    fails.
+//! 1. Client and node show certificates of the cluster's authority. A client without any certificate
+//!    must log in instead (`login`). With another certificate, the TLS handshake fails.
 //! 2. The first stream of a connection begins with a hello (`connection`). Anything else closes the
 //!    connection.
 //! 3. Each stream is a pipeline (`stream`). The node reads its requests in order and may answer
@@ -23,6 +23,7 @@
 //! ([`tidelog_messages::protocol`]).
 
 mod connection;
+mod login;
 mod requests;
 mod stream;
 #[cfg(test)]
@@ -36,13 +37,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
-use tidelog_messages::protocol::CLOSE_CODE_CERTIFICATE;
+use tidelog_messages::protocol::{CLOSE_CODE_CERTIFICATE, CLOSE_CODE_LOGIN};
 use tidelog_tls::{Credentials, Protocol};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use tidelog_broker::Broker;
-use tidelog_server::session::Clients;
+use tidelog_server::session::{Clients, LoginLimiter};
 use tidelog_server::{Capacity, FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
 
 /// Longest time without traffic before a connection is closed.
@@ -51,6 +52,8 @@ const IDLE_MS: u32 = 2_000;
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// Longest wait until the clients have confirmed the end of their connections.
 const FAREWELL: Duration = Duration::from_millis(200);
+/// Clients that have not logged in get this part of the connections.
+const LOGINS_SHARE: usize = 4;
 /// Most open streams of a connection.
 const STREAMS_MAX: u32 = 16;
 /// QUIC buffers the windows of so many streams for a connection whose client may write. So a stream of batches that waits
@@ -72,6 +75,8 @@ const CLOSE_STALLED: VarInt = VarInt::from_u32(4);
 const CLOSE_CERTIFICATE: VarInt = VarInt::from_u32(CLOSE_CODE_CERTIFICATE);
 /// The client has another IP address now, for which other rules may hold. It should connect again.
 const CLOSE_MOVED: VarInt = VarInt::from_u32(6);
+/// The password or the token is wrong, or no longer holds.
+const CLOSE_LOGIN: VarInt = VarInt::from_u32(CLOSE_CODE_LOGIN);
 
 /// Serves the Rust client and the command line at `listen.native`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -111,6 +116,8 @@ impl FrontEnd for Native {
 struct Shared {
     clients: Arc<Clients>,
     credentials: Credentials,
+    /// Places for clients without a certificate that have not logged in yet.
+    logins: Arc<LoginLimiter>,
     /// Unanswered requests.
     under_way: watch::Sender<usize>,
     /// Streams with responses that their client may not have acknowledged.
@@ -131,6 +138,7 @@ impl NativeFrontEnd {
     fn start(clients: Arc<Clients>, socket: UdpSocket, credentials: &Credentials) -> io::Result<Self> {
         let endpoint = open(socket, credentials, window(clients.observer(), 1))?;
         let shared = Arc::new(Shared {
+            logins: LoginLimiter::new(clients.limits().connections.div_ceil(LOGINS_SHARE)),
             clients,
             credentials: credentials.clone(),
             under_way: watch::Sender::new(0),

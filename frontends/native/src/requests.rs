@@ -59,7 +59,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         let what = "this connection, which is older than the node's membership,".to_owned();
         return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
     }
-    if matches!(request, Request::Produce { .. } | Request::Copy { .. }) {
+    if request.appends_batch() {
         let acknowledged = broker.records().append(&request, payload).await;
         return Box::pin(async move { (acknowledged.await.map(Answer::from).into(), None) });
     }

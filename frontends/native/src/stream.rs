@@ -414,6 +414,7 @@ async fn take(
     };
     let Some((frame, share)) = next else { return Ok(false) };
     peer.check_address()?;
+    peer.check_confirmed()?;
     // The semaphore is never closed.
     let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
     let under_way = UnderWay::new(peer, slot, share);

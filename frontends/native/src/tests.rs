@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelOptions, ErrorCode, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer,
-    NewChannel, OffsetSpec, Request, Retry, encode_request,
+    LoginProof, NewChannel, OffsetSpec, Request, Retry, Token, encode_request,
 };
 use tidelog_server::session::{ConnectionLimits, RequestMemory};
 use tidelog_testkit::eventually_async;
@@ -428,8 +428,7 @@ fn client_config_with(authority: &Authority, own: Option<&tidelog_tls::PemPair>)
     quinn::ClientConfig::new(Arc::new(quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap()))
 }
 
-/// The TLS handshake fails without a certificate, with one of another authority, or for another
-/// protocol.
+/// The TLS handshake fails with a certificate of another authority, or for another protocol.
 #[tokio::test]
 async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a_byte() {
     let served = serve().await;
@@ -437,11 +436,7 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
     let own = served.authority.issue_client("test").unwrap();
     let other_protocol =
         tidelog_tls::client_config(&credentials(&served.authority, &own), Protocol::Peer).unwrap();
-    let configs = [
-        client_config_with(&served.authority, None),
-        client_config_with(&served.authority, Some(&foreign)),
-        other_protocol,
-    ];
+    let configs = [client_config_with(&served.authority, Some(&foreign)), other_protocol];
     for config in configs {
         // The client may seem connected for a moment, until the refusal arrives.
         if let Ok(client) = Client::connect_with(served.address, config).await {
@@ -454,7 +449,32 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
     let counts = served.broker.counts();
     assert_eq!(counts.connections_opened.get(), 1);
     // A client learns of the refusal before the node has counted it.
-    eventually_async("three refusals", async || counts.connections_refused.get() >= 3).await;
+    eventually_async("two refusals", async || counts.connections_refused.get() >= 2).await;
+}
+
+#[tokio::test]
+async fn a_client_without_a_certificate_gets_no_answer_unless_it_logs_in() {
+    let served = serve().await;
+    let wrong_password = LoginProof::Password { user: "nobody".to_owned(), password: "guess".to_owned() };
+    let wrong_token = LoginProof::Token(Token("guess".to_owned()));
+    for (proof, code) in
+        [(None, CLOSE_PROTOCOL), (Some(wrong_password), CLOSE_LOGIN), (Some(wrong_token), CLOSE_LOGIN)]
+    {
+        let client =
+            Client::connect_with(served.address, client_config_with(&served.authority, None)).await.unwrap();
+        let mut bytes = BytesMut::new();
+        Hello::new("test").encode(&mut bytes).unwrap();
+        match proof {
+            Some(proof) => proof.encode(&mut bytes).unwrap(),
+            None => encode_request(9, &Request::InitProducer, 0, &mut bytes).unwrap(),
+        }
+
+        let (_send, mut receive) = client.send_raw(&bytes).await;
+
+        assert!(receive.read_chunk(1, true).await.is_err(), "the node has answered");
+        assert_eq!(client.closed().await.0, u64::from(code));
+    }
+    assert_eq!(served.broker.counts().connections_opened.get(), 0);
 }
 
 #[tokio::test]

@@ -218,7 +218,10 @@ impl Session {
     }
 
     /// A node that is cut off cannot learn of a new password. The broker refuses other users, but not administrators.
-    fn check_confirmed(&self) -> Result<(), SessionError> {
+    ///
+    /// # Errors
+    /// [`SessionError::UsersUnconfirmed`].
+    pub fn check_confirmed(&self) -> Result<(), SessionError> {
         let is_user = matches!(self.login, Login::Password { .. } | Login::Token(_) | Login::RenewedToken(_));
         if is_user && self.broker.is_cut_off() { Err(SessionError::UsersUnconfirmed) } else { Ok(()) }
     }

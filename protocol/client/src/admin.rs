@@ -1,6 +1,15 @@
-//! Requests that read or change the cluster. Each method sends one request of the native protocol.
+//! An application sends and reads records, and should not have to find these calls among a hundred others. So the calls of
+//! operators are methods of [`Admin`]. Most of them send one request of the native protocol.
 
 mod backups;
+mod balance;
+mod certificates;
+mod mirrors;
+mod monitoring;
+mod queues;
+mod quotas;
+mod tokens;
+mod transactions;
 
 use std::time::Duration;
 
@@ -8,20 +17,22 @@ use bytes::Bytes;
 use tidelog_messages::access::{Acl, UserKeys};
 use tidelog_messages::protocol::{
     AccessRequest, Answer, AnswerFrame, CHANNELS_PER_REQUEST_MAX, ChannelOptions, ClusterInfo, Commit,
-    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CopyPurpose, CreatedChannel, CursorInfo,
-    DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
-    Request, Retry, SettingInfo, TypedRequest, UnexpectedAnswer, VerifiedPart, typed,
+    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CreatedChannel, DELETIONS_PER_REQUEST_MAX,
+    ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, Request, Retry, SettingInfo, VerifiedPart,
+    typed,
 };
-use tidelog_wire::ids::{
-    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
-};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::{Call, Client, Target};
 use crate::cluster::CallError;
-use crate::error::{ClientError, Outcome};
+use crate::error::ClientError;
 use crate::link::Lane;
+use crate::requests::{content_of, leader_of, unexpected};
+pub use certificates::RevokedCertificates;
+pub use queues::DEAD_LETTER_CHANNEL;
+pub(crate) use queues::ITEMS_PER_REQUEST_MAX;
 
 /// Most bytes of names in one request, so that its header stays within the limit.
 const NAME_BYTES_PER_REQUEST_MAX: usize = 32 * 1024;
@@ -30,31 +41,37 @@ const MORE_NODES: usize = 8;
 /// Timeout for their answers.
 pub(crate) const ANOTHER_NODE: Duration = Duration::from_secs(2);
 
-impl Client {
+/// The calls of operators: channels, settings, users, groups, nodes and health. [`Client::admin`] returns it.
+#[derive(Clone, Copy, Debug)]
+pub struct Admin<'a> {
+    pub(crate) client: &'a Client,
+}
+
+impl Admin<'_> {
     /// Creates a channel. On return its logs are open. If the outcome is unknown, the client does
     /// not retry.
     ///
     /// # Errors
     /// [`ClientError::Refused`], for example because the name exists;
     /// [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`].
-    pub async fn create_channel(&self, new: NewChannel) -> Result<(Generation, ChannelUuid), ClientError> {
+    pub async fn create_channel(self, new: NewChannel) -> Result<(Generation, ChannelUuid), ClientError> {
         self.create_channel_with(new, ChannelOptions::default()).await
     }
 
-    /// As [`Client::create_channel`], with settings, and with the offsets at which the logs begin.
+    /// As [`Admin::create_channel`], with settings, and with the offsets at which the logs begin.
     ///
     /// # Errors
-    /// As [`Client::create_channel`].
+    /// As [`Admin::create_channel`].
     pub async fn create_channel_with(
-        &self,
+        self,
         new: NewChannel,
         options: ChannelOptions,
     ) -> Result<(Generation, ChannelUuid), ClientError> {
         let request = typed::create_channel(new, options);
-        let deadline = self.deadline();
+        let deadline = self.client.deadline();
         loop {
-            let call = Call { deadline, ..self.call_of(Target::Any, request.request()) };
-            let (node, answer) = self.answer(call).await?;
+            let call = Call { deadline, ..self.client.call_of(Target::Any, request.request()) };
+            let (node, answer) = self.client.answer(call).await?;
             let reply = match content_of(&request, node, answer)? {
                 Ok(CreatedChannel { generation, uuid }) => return Ok((generation, uuid)),
                 Err(reply) => reply,
@@ -63,10 +80,11 @@ impl Client {
             match reply.retry {
                 // The previous channel of this name is still being deleted.
                 Retry::Here { after_ms } => {
-                    let pause = Duration::from_millis(after_ms.into()).max(self.cluster.options.retry_pause);
-                    self.pause(pause, deadline).await;
+                    let pause =
+                        Duration::from_millis(after_ms.into()).max(self.client.cluster.options.retry_pause);
+                    self.client.pause(pause, deadline).await;
                     if Instant::now() >= deadline {
-                        return Err(self.timed_out(&what, &reply.message));
+                        return Err(self.client.timed_out(&what, &reply.message));
                     }
                 }
                 Retry::MayHaveCommitted => {
@@ -81,8 +99,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn settings(&self, channel: &str) -> Result<Vec<SettingInfo>, ClientError> {
-        self.ask(Target::Any, typed::settings(channel)).await
+    pub async fn settings(self, channel: &str) -> Result<Vec<SettingInfo>, ClientError> {
+        self.client.ask(Target::Any, typed::settings(channel)).await
     }
 
     /// Changes a channel, which continues to take records: sets `partitions`, the values in `set`,
@@ -92,14 +110,14 @@ impl Client {
     /// [`ClientError::Refused`], for example for a setting that the nodes cannot honour;
     /// [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`].
     pub async fn configure_channel(
-        &self,
+        self,
         channel: &str,
         partitions: Option<u32>,
         set: Vec<(String, String)>,
         reset: Vec<String>,
     ) -> Result<(), ClientError> {
         let request = Request::ConfigureChannel { channel: channel.to_owned(), partitions, set, reset };
-        self.done(Target::Any, request).await
+        self.client.done(Target::Any, request).await
     }
 
     /// Deletes a channel. With a generation, deletes the channel only if it still has that
@@ -108,11 +126,11 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::MayHaveCommitted`], [`ClientError::Timeout`].
     pub async fn delete_channel(
-        &self,
+        self,
         name: &str,
         generation: Option<Generation>,
     ) -> Result<Generation, ClientError> {
-        self.ask(Target::Any, typed::delete_channel(name, generation)).await
+        self.client.ask(Target::Any, typed::delete_channel(name, generation)).await
     }
 
     /// Moves the log start of a partition to `to` and deletes all records before it. Returns the
@@ -121,27 +139,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example for an offset outside of the log;
     /// [`ClientError::Timeout`].
-    pub async fn trim(&self, channel: &str, log: LogId, to: Offset) -> Result<Offset, ClientError> {
-        self.ask(leader_of(channel, log), typed::trim(log, to)).await
-    }
-
-    /// Returns the offset of a position in a partition, as its leader knows it.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`].
-    pub async fn offset_at(&self, channel: &str, log: LogId, at: OffsetSpec) -> Result<Offset, ClientError> {
-        self.offset_from(leader_of(channel, log), log, at).await
-    }
-
-    pub(crate) async fn offset_from(
-        &self,
-        target: Target,
-        log: LogId,
-        at: OffsetSpec,
-    ) -> Result<Offset, ClientError> {
-        let any_replica = matches!(target, Target::Node(_));
-        let request = if any_replica { typed::offset_in_replica(log, at) } else { typed::offset_at(log, at) };
-        self.ask(target, request).await
+    pub async fn trim(self, channel: &str, log: LogId, to: Offset) -> Result<Offset, ClientError> {
+        self.client.ask(leader_of(channel, log), typed::trim(log, to)).await
     }
 
     /// Returns the state of one node, with its logs if `with_logs` is set. The timeout is short, so
@@ -149,10 +148,15 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Timeout`] if the node does not answer within twice the connect timeout.
-    pub async fn node_status(&self, node: NodeId, with_logs: bool) -> Result<NodeStatus, ClientError> {
+    pub async fn node_status(self, node: NodeId, with_logs: bool) -> Result<NodeStatus, ClientError> {
         let request = typed::node_status(with_logs);
-        let deadline = self.deadline().min(Instant::now() + 2 * self.cluster.options.connect_timeout);
-        self.ask_with(&request, Call { deadline, ..self.call_of(Target::Node(node), request.request()) })
+        let deadline =
+            self.client.deadline().min(Instant::now() + 2 * self.client.cluster.options.connect_timeout);
+        self.client
+            .ask_with(
+                &request,
+                Call { deadline, ..self.client.call_of(Target::Node(node), request.request()) },
+            )
             .await
     }
 
@@ -161,8 +165,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example for an offset that the replica does not have;
     /// [`ClientError::Timeout`].
-    pub async fn chain_at(&self, node: NodeId, log: LogId, offset: Offset) -> Result<Chain, ClientError> {
-        self.ask(Target::Node(node), typed::chain_at(log, offset)).await
+    pub async fn chain_at(self, node: NodeId, log: LogId, offset: Offset) -> Result<Chain, ClientError> {
+        self.client.ask(Target::Node(node), typed::chain_at(log, offset)).await
     }
 
     /// Lets a node read and verify a few MiB of its replica of a log, starting at `from`. The next
@@ -171,8 +175,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example for a log that is not on this node;
     /// [`ClientError::Timeout`].
-    pub async fn verify(&self, node: NodeId, log: LogId, from: Offset) -> Result<VerifiedPart, ClientError> {
-        self.ask(Target::Node(node), typed::verify(log, from)).await
+    pub async fn verify(self, node: NodeId, log: LogId, from: Offset) -> Result<VerifiedPart, ClientError> {
+        self.client.ask(Target::Node(node), typed::verify(log, from)).await
     }
 
     /// Requests a transfer of a group's leadership to another node. The metadata shows whether it
@@ -180,8 +184,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn transfer_leader(&self, group: GroupId, to: NodeId) -> Result<(), ClientError> {
-        self.ask(Target::Any, typed::transfer_leader(group, to)).await
+    pub async fn transfer_leader(self, group: GroupId, to: NodeId) -> Result<(), ClientError> {
+        self.client.ask(Target::Any, typed::transfer_leader(group, to)).await
     }
 
     /// Sends `payload` to a node and back, over the stream that carries batches. With `through`,
@@ -191,14 +195,14 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Unreachable`].
     pub async fn echo(
-        &self,
+        self,
         node: NodeId,
         through: Option<NodeId>,
         payload: Bytes,
     ) -> Result<Option<u64>, ClientError> {
         let request = Request::Echo { through };
         let (what, sent) = (request.name().to_owned(), payload.clone());
-        match self.cluster.call(node, Lane::Produce, &request, payload, self.deadline()).await {
+        match self.client.cluster.call(node, Lane::Produce, &request, payload, self.client.deadline()).await {
             Ok(AnswerFrame { answer: Ok(Answer::Echoed { peer_ns }), payload, .. }) if payload == sent => {
                 Ok(peer_ns)
             }
@@ -211,69 +215,19 @@ impl Client {
             }
         }
     }
-
-    pub(crate) async fn init_producer(&self, deadline: Instant) -> Result<(ProducerId, i16), ClientError> {
-        let request = typed::init_producer();
-        self.ask_with(&request, Call { deadline, ..self.call_of(Target::Any, request.request()) }).await
-    }
-
-    /// Sends a request whose answer has no content.
-    async fn done(&self, target: Target, request: Request) -> Result<(), ClientError> {
-        self.ask(target, typed::done(request)).await
-    }
-
-    /// Sends a request without a payload, with the usual time limits. Returns the content of its answer.
-    pub(crate) async fn ask<T>(&self, target: Target, request: TypedRequest<T>) -> Result<T, ClientError> {
-        self.ask_with(&request, self.call_of(target, request.request())).await
-    }
-
-    /// As [`Client::ask`], for a `call` of the request that has its own limits, lane or payload.
-    pub(crate) async fn ask_with<T>(
-        &self,
-        request: &TypedRequest<T>,
-        call: Call<'_>,
-    ) -> Result<T, ClientError> {
-        let (node, answer) = self.answer(call).await?;
-        content_of(request, node, answer)
-    }
-
-    /// Makes the call, and returns the node that answered and its answer.
-    pub(crate) async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
-        let (node, answered) = self.call(&call).await?;
-        let refused = |reply| ClientError::Refused { node, what: call.request.name().to_owned(), reply };
-        Ok((node, answered.answer.map_err(refused)?))
-    }
-}
-
-pub(crate) fn leader_of(channel: &str, log: LogId) -> Target {
-    Target::Leader { channel: channel.to_owned(), log }
-}
-
-/// The content of the answer of `node`. An answer of another kind is an error.
-pub(crate) fn content_of<T>(
-    request: &TypedRequest<T>,
-    node: NodeId,
-    answer: Answer,
-) -> Result<T, ClientError> {
-    request.content_of(answer).ok_or_else(|| unexpected(node, request.request()))
-}
-
-pub(crate) fn unexpected(node: NodeId, request: &Request) -> ClientError {
-    let outcome = Outcome::unanswered(request);
-    ClientError::UnexpectedAnswer(UnexpectedAnswer { node: Some(node), what: request.name(), outcome })
 }
 
 // Users and the rules for access: list and change them.
 //
 // Needs the permissions `describe` and `alter` for the cluster. Other nodes apply a change within
 // moments.
-impl Client {
+impl Admin<'_> {
     /// Returns the names of all users, in order.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn users(&self) -> Result<Vec<String>, ClientError> {
-        self.ask(Target::Any, typed::users()).await
+    pub async fn users(self) -> Result<Vec<String>, ClientError> {
+        self.client.ask(Target::Any, typed::users()).await
     }
 
     /// Returns the cluster for which the keys of a new password must be derived. After a restore of
@@ -281,8 +235,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn salt_cluster(&self) -> Result<ClusterId, ClientError> {
-        self.ask(Target::Any, typed::salt_cluster()).await
+    pub async fn salt_cluster(self) -> Result<ClusterId, ClientError> {
+        self.client.ask(Target::Any, typed::salt_cluster()).await
     }
 
     /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
@@ -290,16 +244,16 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the user has other keys, or if the salts of the existing users belong to
     /// another cluster; [`ClientError::Timeout`].
-    pub async fn add_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
+    pub async fn add_user(self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
         self.change_access(AccessRequest::AddUser { name: name.to_owned(), keys: Box::new(keys) }).await
     }
 
     /// Adds a user, or changes the password of an existing one. `tidelog_tls::scram::user_keys`
-    /// computes the keys of a password for [`Client::salt_cluster`]. The password never leaves the caller.
+    /// computes the keys of a password for [`Admin::salt_cluster`]. The password never leaves the caller.
     ///
     /// # Errors
     /// [`ClientError::Refused`], for example for a name that is not allowed; [`ClientError::Timeout`].
-    pub async fn set_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
+    pub async fn set_user(self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
         self.change_access(AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await
     }
 
@@ -307,7 +261,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
+    pub async fn remove_user(self, name: &str) -> Result<(), ClientError> {
         self.change_access(AccessRequest::RemoveUser { name: name.to_owned() }).await
     }
 
@@ -315,15 +269,15 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
-        self.ask(Target::Any, typed::acls()).await
+    pub async fn acls(self) -> Result<Vec<Acl>, ClientError> {
+        self.client.ask(Target::Any, typed::acls()).await
     }
 
     /// Adds operations to a rule, which allows or denies them.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn add_rule(&self, acl: Acl) -> Result<(), ClientError> {
+    pub async fn add_rule(self, acl: Acl) -> Result<(), ClientError> {
         self.change_access(AccessRequest::Allow(acl)).await
     }
 
@@ -331,13 +285,13 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn withdraw(&self, acl: Acl) -> Result<(), ClientError> {
+    pub async fn withdraw(self, acl: Acl) -> Result<(), ClientError> {
         self.change_access(AccessRequest::Withdraw(acl)).await
     }
 
     /// A repeated change has no further effect, so the client may repeat it.
-    pub(crate) async fn change_access(&self, request: AccessRequest) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::Access(request)).await
+    pub(crate) async fn change_access(self, request: AccessRequest) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::Access(request)).await
     }
 }
 
@@ -345,12 +299,12 @@ impl Client {
 //
 // Only the coordinator of a consumer group answers. Every other node names it, so the client needs to
 // know nothing about coordinators.
-impl Client {
+impl Admin<'_> {
     /// Returns all consumer groups, ordered by name.
     ///
     /// # Errors
     /// [`ClientError::Timeout`] if the leader of a raft group does not answer.
-    pub async fn consumer_groups(&self) -> Result<Vec<ConsumerGroupSummary>, ClientError> {
+    pub async fn consumer_groups(self) -> Result<Vec<ConsumerGroupSummary>, ClientError> {
         let stored = self.consumer_groups_by_raft_group().await?;
         let mut groups: Vec<_> = stored.into_iter().flat_map(|(_, groups)| groups).collect();
         groups.sort_by(|one, other| one.name.cmp(&other.name));
@@ -360,13 +314,13 @@ impl Client {
     /// Returns the consumer groups that each raft group stores.
     ///
     /// # Errors
-    /// As [`Client::consumer_groups`].
+    /// As [`Admin::consumer_groups`].
     pub async fn consumer_groups_by_raft_group(
-        &self,
+        self,
     ) -> Result<Vec<(GroupId, Vec<ConsumerGroupSummary>)>, ClientError> {
         let mut stored = Vec::new();
         for stored_by in self.data_groups().await? {
-            stored.push((stored_by, self.ask(Target::Any, typed::consumer_groups(stored_by)).await?));
+            stored.push((stored_by, self.client.ask(Target::Any, typed::consumer_groups(stored_by)).await?));
         }
         Ok(stored)
     }
@@ -375,8 +329,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn consumer_group(&self, name: &str) -> Result<Option<ConsumerGroupInfo>, ClientError> {
-        self.ask(Target::Any, typed::consumer_group(name)).await
+    pub async fn consumer_group(self, name: &str) -> Result<Option<ConsumerGroupInfo>, ClientError> {
+        self.client.ask(Target::Any, typed::consumer_group(name)).await
     }
 
     /// Sets committed offsets of a consumer group without members. On return they are durable on a
@@ -386,40 +340,26 @@ impl Client {
     /// [`ClientError::Refused`] if the consumer group has members; [`ClientError::Timeout`]. With more
     /// than [`OFFSETS_PER_REQUEST_MAX`] offsets, some of them may have been set before the error.
     pub async fn set_consumer_offsets(
-        &self,
+        self,
         name: &str,
         offsets: &[(LogId, Offset)],
     ) -> Result<(), ClientError> {
         for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
             let (name, offsets) = (name.to_owned(), offsets.to_vec());
             let request = Request::Consumers(ConsumerRequest::SetOffsets { name, offsets });
-            self.done(Target::Any, request).await?;
-        }
-        Ok(())
-    }
-
-    /// As [`Client::set_consumer_offsets`], for a reader that stores its progress: it causes no event.
-    /// Without `offsets` it only checks that the client may commit and that the group has no members.
-    ///
-    /// # Errors
-    /// As [`Client::set_consumer_offsets`].
-    pub async fn commit_offsets(&self, name: &str, offsets: &[(LogId, Offset)]) -> Result<(), ClientError> {
-        for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX).chain(offsets.is_empty().then_some(offsets)) {
-            let (name, offsets) = (name.to_owned(), offsets.to_vec());
-            self.done(Target::Any, Request::Consumers(ConsumerRequest::CommitOffsets { name, offsets }))
-                .await?;
+            self.client.done(Target::Any, request).await?;
         }
         Ok(())
     }
 
     /// Deletes those of these consumer groups that have no members, hundreds with each request. Returns the
-    /// names that no longer exist. `stored_by` comes from [`Client::consumer_groups_by_raft_group`].
+    /// names that no longer exist. `stored_by` comes from [`Admin::consumer_groups_by_raft_group`].
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`], [`ClientError::MayHaveCommitted`]. Some groups may
     /// have been deleted before the error, and a repeated call deletes the others.
     pub async fn delete_empty_consumer_groups(
-        &self,
+        self,
         stored_by: GroupId,
         names: &[String],
     ) -> Result<Vec<String>, ClientError> {
@@ -428,7 +368,7 @@ impl Client {
         for names in names.chunks((NAME_BYTES_PER_REQUEST_MAX / longest).clamp(1, DELETIONS_PER_REQUEST_MAX))
         {
             let request = typed::delete_empty_consumer_groups(stored_by, names.to_vec());
-            let gone = self.ask(Target::Any, request).await?;
+            let gone = self.client.ask(Target::Any, request).await?;
             deleted.extend(gone.into_iter().map(|group| group.name));
         }
         Ok(deleted)
@@ -440,10 +380,10 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if a member reads a log that would get a commit; [`ClientError::Timeout`].
     /// Some commits may have been added before the error, and a repeated call adds the others.
-    pub async fn add_commits(&self, name: &str, commits: &[Commit]) -> Result<(), ClientError> {
+    pub async fn add_commits(self, name: &str, commits: &[Commit]) -> Result<(), ClientError> {
         for commits in Commit::portions(commits) {
             let request = Request::Consumers(ConsumerRequest::AddCommits { name: name.to_owned(), commits });
-            self.done(Target::Any, request).await?;
+            self.client.done(Target::Any, request).await?;
         }
         Ok(())
     }
@@ -452,9 +392,9 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`] if the consumer group has members; [`ClientError::Timeout`].
-    pub async fn delete_consumer_group(&self, name: &str) -> Result<(), ClientError> {
+    pub async fn delete_consumer_group(self, name: &str) -> Result<(), ClientError> {
         let request = Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() });
-        self.done(Target::Any, request).await
+        self.client.done(Target::Any, request).await
     }
 }
 
@@ -468,22 +408,24 @@ pub struct Balance {
 }
 
 // Requests for cluster membership, for many channels at once, and for cursors.
-impl Client {
+impl Admin<'_> {
     /// Creates channels, with as few requests as possible. On return the logs of all new channels
     /// are open. Returns the result for each channel in order. If the outcome is unknown, the
     /// client does not retry.
     ///
     /// # Errors
-    /// As [`Client::create_channel`], for one request as a whole. Earlier requests took effect. To
+    /// As [`Admin::create_channel`], for one request as a whole. Earlier requests took effect. To
     /// keep their results, call this method once for each of [`channel_portions`].
     pub async fn create_channels(
-        &self,
+        self,
         channels: Vec<NewChannel>,
         options: &ChannelOptions,
     ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
         let mut outcomes = Vec::with_capacity(channels.len());
         for channels in channel_portions(channels) {
-            outcomes.extend(self.ask(Target::Any, typed::create_channels(channels, options.clone())).await?);
+            outcomes.extend(
+                self.client.ask(Target::Any, typed::create_channels(channels, options.clone())).await?,
+            );
         }
         Ok(outcomes)
     }
@@ -494,17 +436,17 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Unreachable`], [`ClientError::Timeout`].
-    pub async fn cluster(&self) -> Result<ClusterInfo, ClientError> {
+    pub async fn cluster(self) -> Result<ClusterInfo, ClientError> {
         let known = self.cluster_at(Target::Any).await?;
         if known.current {
             return Ok(known);
         }
         // Asks all of them at once, so that several dead nodes cause no longer delay than one.
         let mut asked = JoinSet::new();
-        for node in self.cluster.nodes().into_iter().take(MORE_NODES) {
-            let client = self.clone();
+        for node in self.client.cluster.nodes().into_iter().take(MORE_NODES) {
+            let client = self.client.clone();
             asked.spawn(tokio::time::timeout(ANOTHER_NODE, async move {
-                client.cluster_at(Target::Node(node)).await
+                client.admin().cluster_at(Target::Node(node)).await
             }));
         }
         while let Some(answered) = asked.join_next().await {
@@ -517,125 +459,76 @@ impl Client {
         Ok(known)
     }
 
-    async fn cluster_at(&self, target: Target) -> Result<ClusterInfo, ClientError> {
-        self.ask(target, typed::cluster()).await
+    async fn cluster_at(self, target: Target) -> Result<ClusterInfo, ClientError> {
+        self.client.ask(target, typed::cluster()).await
     }
 
-    /// Moves all replicas off a node. The cluster does this in the background; [`Client::cluster`]
+    /// Moves all replicas off a node. The cluster does this in the background; [`Admin::cluster`]
     /// shows the progress. With `force`, also if the cluster then no longer survives the loss of a zone.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason, for example that too few nodes would remain;
     /// [`ClientError::Timeout`].
-    pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::DrainNode { node, force }).await
+    pub async fn drain_node(self, node: NodeId, force: bool) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::DrainNode { node, force }).await
     }
 
     /// Declares a zone, so that nodes may use it. A declared one is not an error.
     ///
     /// # Errors
     /// [`ClientError::Refused`] for an invalid name; [`ClientError::Timeout`].
-    pub async fn add_zone(&self, zone: &str) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::AddZone { zone: zone.to_owned() }).await
+    pub async fn add_zone(self, zone: &str) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::AddZone { zone: zone.to_owned() }).await
     }
 
     /// Removes a zone. A missing one is not an error.
     ///
     /// # Errors
     /// [`ClientError::Refused`] while a node is in the zone; [`ClientError::Timeout`].
-    pub async fn remove_zone(&self, zone: &str) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::RemoveZone { zone: zone.to_owned() }).await
+    pub async fn remove_zone(self, zone: &str) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::RemoveZone { zone: zone.to_owned() }).await
     }
 
-    /// Cancels [`Client::drain_node`]. Replicas that are still on the node stay there, and the
+    /// Cancels [`Admin::drain_node`]. Replicas that are still on the node stay there, and the
     /// cluster moves the others back.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason, for example that the node has no replicas any
     /// more; [`ClientError::Timeout`].
-    pub async fn keep_node(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::KeepNode { node }).await
+    pub async fn keep_node(self, node: NodeId) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::KeepNode { node }).await
     }
 
     /// Moves single votes off a node: in each group where only `node` votes, a replica on another
-    /// node becomes a voter. The cluster does this in the background; [`Client::cluster`] shows the
+    /// node becomes a voter. The cluster does this in the background; [`Admin::cluster`] shows the
     /// progress.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason; [`ClientError::Timeout`].
-    pub async fn move_votes(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::MoveVotes { node }).await
+    pub async fn move_votes(self, node: NodeId) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::MoveVotes { node }).await
     }
 
     /// Ends the membership of a node that holds no replicas any more.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason; [`ClientError::Timeout`].
-    pub async fn forget_node(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::ForgetNode { node }).await
+    pub async fn forget_node(self, node: NodeId) -> Result<(), ClientError> {
+        self.client.done(Target::Any, Request::ForgetNode { node }).await
     }
 
     /// Returns the steps of repairs and removals, and the changes of leaders. Unless `dry_run`, some leaders change at
-    /// once. [`Client::balance_plan`] has the whole plan.
+    /// once. [`Admin::balance_plan`] has the whole plan.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn rebalance(&self, dry_run: bool) -> Result<Balance, ClientError> {
-        let (replicas, leaders) = self.ask(Target::Any, typed::rebalance(dry_run)).await?;
+    pub async fn rebalance(self, dry_run: bool) -> Result<Balance, ClientError> {
+        let (replicas, leaders) = self.client.ask(Target::Any, typed::rebalance(dry_run)).await?;
         Ok(Balance { replicas, leaders })
-    }
-
-    /// Sets a cursor of a partition. On return the cursor is durable on a quorum.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`].
-    pub async fn set_cursor(
-        &self,
-        channel: &str,
-        log: LogId,
-        name: &str,
-        offset: Offset,
-    ) -> Result<(), ClientError> {
-        self.ask(leader_of(channel, log), typed::set_cursor(log, name, Some(offset))).await
-    }
-
-    /// Deletes a cursor of a partition. Succeeds if the cursor does not exist.
-    ///
-    /// # Errors
-    /// As [`Client::set_cursor`].
-    pub async fn delete_cursor(&self, channel: &str, log: LogId, name: &str) -> Result<(), ClientError> {
-        self.ask(leader_of(channel, log), typed::set_cursor(log, name, None)).await
-    }
-
-    /// Returns the position of a cursor, including every change made before the call. `None` if the
-    /// cursor does not exist.
-    ///
-    /// # Errors
-    /// As [`Client::set_cursor`].
-    pub async fn cursor(&self, channel: &str, log: LogId, name: &str) -> Result<Option<Offset>, ClientError> {
-        let found = self.cursors_of(channel, log, Some(name)).await?;
-        Ok(found.into_iter().find(|cursor| cursor.name == name).map(|cursor| cursor.offset))
-    }
-
-    /// Returns all cursors of a partition, ordered by name.
-    ///
-    /// # Errors
-    /// As [`Client::set_cursor`].
-    pub async fn cursors(&self, channel: &str, log: LogId) -> Result<Vec<CursorInfo>, ClientError> {
-        self.cursors_of(channel, log, None).await
-    }
-
-    async fn cursors_of(
-        &self,
-        channel: &str,
-        log: LogId,
-        name: Option<&str>,
-    ) -> Result<Vec<CursorInfo>, ClientError> {
-        self.ask(leader_of(channel, log), typed::cursors(log, name)).await
     }
 }
 
-/// Splits channels into portions. [`Client::create_channels`] sends each portion as one request.
+/// Splits channels into portions. [`Admin::create_channels`] sends each portion as one request.
 #[must_use]
 pub fn channel_portions(channels: Vec<NewChannel>) -> Vec<Vec<NewChannel>> {
     let mut portions: Vec<Vec<NewChannel>> = Vec::new();
@@ -655,64 +548,6 @@ pub fn channel_portions(channels: Vec<NewChannel>) -> Vec<Vec<NewChannel>> {
         }
     }
     portions
-}
-
-/// Position of an appended batch. The batch is durable on a quorum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
-    /// Offset of the batch's first record.
-    pub base_offset: Offset,
-    /// Offset of the batch's last record.
-    pub last_offset: Offset,
-    /// Chain of the log up to and including the batch.
-    pub chain: Chain,
-}
-
-// Appends existing record batches unchanged, for programs that copy a log. No batching, no
-// producer id, no retries.
-impl Client {
-    /// Appends one record batch. Only base offset and leader epoch change, which the log assigns.
-    /// If the outcome is unknown, the client does not retry: compare the end and the chain of the
-    /// log before you append the batch again.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`]: nothing was appended.
-    /// [`ClientError::MayHaveCommitted`]: the batch may have been appended, or may still be.
-    pub async fn append(&self, channel: &str, log: LogId, batch: Bytes) -> Result<Appended, ClientError> {
-        self.append_with(channel, log, typed::produce(log, batch)).await
-    }
-
-    /// Appends one record batch unchanged, if the log ends at `base` with `chain`. So this call can be
-    /// repeated, and the client repeats it after a lost answer. `after` is the chain behind the batch in the
-    /// source, if compaction has removed records of it there. The limits of the channel do not hold for a client
-    /// with `alter` on the cluster.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], for example because the log ends elsewhere;
-    /// [`ClientError::ChannelChanged`]: nothing was appended. [`ClientError::Timeout`]: repeat the call.
-    pub async fn copy(
-        &self,
-        channel: &str,
-        log: LogId,
-        (base, chain, after): (Offset, Chain, Option<Chain>),
-        batch: Bytes,
-    ) -> Result<Appended, ClientError> {
-        let request = typed::copy(log, (base, chain, after), CopyPurpose::Restore, batch);
-        self.append_with(channel, log, request).await
-    }
-
-    async fn append_with(
-        &self,
-        channel: &str,
-        log: LogId,
-        request: TypedRequest<typed::BatchPlace>,
-    ) -> Result<Appended, ClientError> {
-        let usual = self.call_of(leader_of(channel, log), request.request());
-        let call = Call { lane: Lane::Produce, payload: request.payload().clone(), ..usual };
-        let (offsets, chain) = self.ask_with(&request, call).await?;
-        let (base_offset, last_offset) = offsets.into_inner();
-        Ok(Appended { base_offset, last_offset, chain })
-    }
 }
 
 #[cfg(test)]

@@ -20,16 +20,19 @@ use bytes::Bytes;
 use tidelog_messages::protocol::{
     AnswerFrame, ChannelInfo, ChannelState, ErrorCode, ErrorReply, MetadataInfo, Request, Retry,
 };
-use tidelog_wire::ids::{LogId, NodeId, Partition};
+use tidelog_wire::ids::{ClusterId, LogId, NodeId, Partition};
 use tokio::time::Instant;
 
+use crate::admin::Admin;
 use crate::cluster::{CallError, Cluster};
 use crate::consumer::{Consumer, Start};
+use crate::dial::Dialer;
 use crate::error::{ClientError, Outcome};
 use crate::link::Lane;
 use crate::options::{ClientOptions, ConsumerOptions, ProducerOptions};
 use crate::producer::Producer;
 use crate::profile::Profile;
+use crate::url::ClusterUrl;
 
 /// How many times in a row the client follows a leader hint without a pause. Two nodes may name
 /// each other.
@@ -75,6 +78,8 @@ pub(crate) struct Call<'a> {
     pub(crate) deadline: Instant,
     /// Longest wait for one answer.
     pub(crate) attempt: Duration,
+    /// Whether the client may send the request again if its outcome is unknown.
+    pub(crate) is_repeatable: bool,
 }
 
 impl Call<'_> {
@@ -102,13 +107,70 @@ struct Tries {
 }
 
 impl Client {
+    /// Connects to the cluster that `url` names. Returns once a node has accepted the client.
+    ///
+    /// | URL | the client proves itself with |
+    /// |---|---|
+    /// | `tidelog://USER:PASSWORD@HOST:PORT?ca=FILE` | a password |
+    /// | `tidelog://HOST:PORT?ca=FILE&token_file=FILE` | the token that the file has at each new connection |
+    /// | `file:///PATH/client.toml` | the certificate of that [`Profile`] |
+    ///
+    /// Commas separate several hosts, and the default port is 7400. One running node is enough, because it names the others.
+    /// `ca` is the file `ca.pem` of the cluster. Percent-encode `%` and `?` in a password.
+    ///
+    /// # Errors
+    /// [`ClientError::Url`], [`ClientError::LoginRefused`], those of [`Profile::load`], and those of [`Client::metadata`].
+    pub async fn connect(url: &str) -> Result<Self, ClientError> {
+        Self::connect_with(url, ClientOptions::default()).await
+    }
+
+    /// As [`Client::connect`], with other options. These may have the login instead of the URL.
+    ///
+    /// # Errors
+    /// As [`Client::connect`], and [`ClientError::Option`].
+    pub async fn connect_with(url: &str, mut options: ClientOptions) -> Result<Self, ClientError> {
+        options.check()?;
+        let client = match (ClusterUrl::parse(url)?, options.login.take()) {
+            (ClusterUrl::Profile(path), None) => Self::new(Profile::load(&path)?, options)?,
+            (ClusterUrl::Hosts { addresses, ca, login: Some(login) }, None)
+            | (ClusterUrl::Hosts { addresses, ca, login: None }, Some(login)) => {
+                let dialer = Dialer::with_login(login, ca, &options).await?;
+                let seed = find_seed(&dialer, &addresses, &options).await?;
+                Self { cluster: Cluster::new(dialer, [seed].into(), options) }
+            }
+            (ClusterUrl::Hosts { .. }, None) => return Err(ClientError::Url { reason: "it has no login" }),
+            (_, Some(_)) => return Err(ClientError::Url { reason: "both it and the options have a login" }),
+        };
+        client.metadata(Some(Vec::new())).await?;
+        Ok(client)
+    }
+
     /// Creates a client for the cluster of `profile`. The client connects on first use, inside a
     /// tokio runtime.
     ///
     /// # Errors
     /// [`ClientError::Tls`], [`ClientError::Option`].
     pub fn new(profile: Profile, options: ClientOptions) -> Result<Self, ClientError> {
-        Ok(Self { cluster: Cluster::new(profile, options)? })
+        options.check()?;
+        if options.login.is_some() {
+            let allowed = "none, because a profile has a certificate";
+            return Err(ClientError::Option { name: "login", found: "a login".to_owned(), allowed });
+        }
+        let dialer = Dialer::new(&profile, &options)?;
+        let seeds = profile.nodes.into_iter().map(|node| (node.id, node.native)).collect();
+        Ok(Self { cluster: Cluster::new(dialer, seeds, options) })
+    }
+
+    /// The calls of operators.
+    #[must_use]
+    pub const fn admin(&self) -> Admin<'_> {
+        Admin { client: self }
+    }
+
+    /// The id of the cluster, from its certificates.
+    #[must_use]
+    pub fn cluster_id(&self) -> ClusterId {
+        self.cluster.dialer.cluster
     }
 
     /// Returns nodes and channels with their leaders, as far as the answering node knows them.
@@ -236,6 +298,7 @@ impl Client {
             payload: Bytes::new(),
             deadline: self.deadline(),
             attempt,
+            is_repeatable: request.is_repeatable(),
         }
     }
 
@@ -294,7 +357,7 @@ impl Client {
                 }
                 Ok(answered) => return Ok((node, answered)),
                 Err(CallError::Fatal(error)) => return Err(*error),
-                Err(CallError::Sent { reason }) if !call.request.is_repeatable() => {
+                Err(CallError::Sent { reason }) if !call.is_repeatable => {
                     return Err(ClientError::MayHaveCommitted { what: what.to_owned(), last: reason });
                 }
                 Err(
@@ -349,7 +412,7 @@ impl Client {
                 }
                 Ok(Duration::from_millis(after_ms.into()).clamp(retry_pause, PAUSE_MAX))
             }
-            Retry::MayHaveCommitted if !call.request.is_repeatable() => {
+            Retry::MayHaveCommitted if !call.is_repeatable => {
                 Err(ClientError::MayHaveCommitted { what, last: describe(node, &reply) })
             }
             Retry::MayHaveCommitted => {
@@ -436,6 +499,28 @@ impl Client {
 
     pub(crate) async fn pause(&self, pause: Duration, deadline: Instant) {
         tokio::time::sleep_until((Instant::now() + pause).min(deadline)).await;
+    }
+}
+
+/// Tries the `addresses` until a node answers, or the time of a request has passed.
+async fn find_seed(
+    dialer: &Dialer,
+    addresses: &[String],
+    options: &ClientOptions,
+) -> Result<(NodeId, String), ClientError> {
+    let deadline = Instant::now() + options.request_timeout;
+    let mut last =
+        ClientError::Unreachable { tried: format!("{} did not answer in time", addresses.join(", ")) };
+    loop {
+        match tokio::time::timeout_at(deadline, dialer.find_node(addresses)).await {
+            Ok(Err(error @ ClientError::Unreachable { .. })) => last = error,
+            Ok(found) => return found,
+            Err(_) => return Err(last),
+        }
+        if Instant::now() + PAUSE_MAX >= deadline {
+            return Err(last);
+        }
+        tokio::time::sleep(PAUSE_MAX).await;
     }
 }
 

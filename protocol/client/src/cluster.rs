@@ -31,7 +31,6 @@ use crate::dial::Dialer;
 use crate::error::ClientError;
 use crate::link::{Lane, Link, LinkError};
 use crate::options::ClientOptions;
-use crate::profile::Profile;
 
 /// Most nodes that one metadata request asks.
 pub(crate) const ASKED_MAX: usize = 16;
@@ -164,19 +163,16 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
 
 pub(crate) struct Cluster {
     pub(crate) options: ClientOptions,
-    pub(crate) profile: Profile,
     pub(crate) dialer: Dialer,
     view: Mutex<View>,
     links: Mutex<BTreeMap<NodeId, Slot>>,
 }
 
 impl Cluster {
-    pub(crate) fn new(profile: Profile, options: ClientOptions) -> Result<Arc<Self>, ClientError> {
-        options.check()?;
-        let dialer = Dialer::new(&profile, &options)?;
-        let seeds = profile.nodes.iter().map(|node| (node.id, node.native.clone())).collect();
+    /// `seeds` are the nodes for the first connection, with their addresses.
+    pub(crate) fn new(dialer: Dialer, seeds: BTreeMap<NodeId, String>, options: ClientOptions) -> Arc<Self> {
         let view = Mutex::new(View { seeds, ..View::default() });
-        Ok(Arc::new(Self { options, profile, dialer, view, links: Mutex::default() }))
+        Arc::new(Self { options, dialer, view, links: Mutex::default() })
     }
 
     /// All nodes to ask: connected nodes first, suspect nodes last. If all are suspect, adds the
@@ -318,6 +314,8 @@ impl Cluster {
         tried.extend(silent.into_iter().map(|node| self.silence(node, "did not answer in time")));
         match fatal {
             Some(fatal) if tried.is_empty() && untrusted.is_empty() => Err(fatal),
+            // A node that is down does not explain a wrong password.
+            Some(refused @ ClientError::LoginRefused { .. }) => Err(refused),
             // If a node rejects the certificate, report that first: a node that is down does not
             // explain it.
             _ if !untrusted.is_empty() => {
@@ -483,7 +481,7 @@ impl Cluster {
         if addresses.is_empty() {
             return Err(CallError::NotSent { reason: format!("node {node}: its address is unknown") });
         }
-        self.dialer.dial(node, &addresses, &self.profile, &self.options).await
+        self.dialer.dial(node, &addresses, &self.options).await
     }
 
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {

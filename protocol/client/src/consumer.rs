@@ -38,11 +38,11 @@ use tidelog_wire::records::{Record, Records, RecordsError};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::admin::leader_of;
 use crate::client::{Call, Client, Target};
 use crate::error::{ClientError, Outcome};
 use crate::link::Lane;
 use crate::options::ConsumerOptions;
+use crate::requests::leader_of;
 
 /// A poll returns no further batch after this many decompressed bytes.
 const POLL_BYTES: usize = 32 << 20;
@@ -297,6 +297,7 @@ async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> An
         payload: Bytes::new(),
         deadline: Instant::now() + wait + client.cluster.options.request_timeout,
         attempt: wait + client.attempt(),
+        is_repeatable: true,
     };
     client.call(&call).await
 }

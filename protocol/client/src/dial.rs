@@ -16,19 +16,24 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidelog_messages::protocol::CLOSE_CODE_CERTIFICATE;
-use tidelog_tls::{Protocol, Refusal, client_config, expect_node, first_success, node_name, refusal};
-use tidelog_wire::ids::{Incarnation, NodeId};
+use tidelog_messages::protocol::{CLOSE_CODE_CERTIFICATE, CLOSE_CODE_LOGIN, LoginProof};
+use tidelog_tls::{
+    Credentials, Holder, PemFile, Protocol, Refusal, TlsError, client_config, expect_node, first_success,
+    login_config, node_name, peer_holder, refusal,
+};
+use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 use tidelog_wire::limits;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::CallError;
 use crate::error::ClientError;
 use crate::link::{Link, LinkError};
+use crate::login::Login;
 use crate::options::ClientOptions;
 use crate::profile::{self, Profile};
 
@@ -58,7 +63,11 @@ pub(crate) struct Dialer {
     /// The origin in the first welcome that had one. A cluster with another origin uses the same
     /// generations for other channels, so the client never talks to it.
     pub(crate) origin: Arc<std::sync::OnceLock<Incarnation>>,
-    quic: quinn::ClientConfig,
+    pub(crate) cluster: ClusterId,
+    identity: Identity,
+    /// It changes when a client with a login reads its authorities again.
+    quic: Arc<Mutex<quinn::ClientConfig>>,
+    transport: Arc<quinn::TransportConfig>,
     endpoint_v4: Arc<Mutex<Option<quinn::Endpoint>>>,
     endpoint_v6: Arc<Mutex<Option<quinn::Endpoint>>>,
     lookups: Arc<Mutex<BTreeMap<String, Pending>>>,
@@ -66,12 +75,44 @@ pub(crate) struct Dialer {
     loaded: Arc<Mutex<Instant>>,
 }
 
+/// How the client proves who it is.
+#[derive(Clone)]
+enum Identity {
+    Certificate(Credentials),
+    /// The client trusts the authorities in the file `ca`.
+    Login {
+        login: Login,
+        ca: PathBuf,
+    },
+}
+
 impl Dialer {
     pub(crate) fn new(profile: &Profile, options: &ClientOptions) -> Result<Self, ClientError> {
-        let mut quic = client_config(&profile.credentials, Protocol::Native)?;
-        quic.transport_config(Arc::new(transport(options)?));
+        let quic = client_config(&profile.credentials, Protocol::Native)?;
+        Self::with(profile.cluster, Identity::Certificate(profile.credentials.clone()), quic, options)
+    }
+
+    /// The dialer of a client without a certificate, for the cluster of the authorities in the file `ca`.
+    pub(crate) async fn with_login(
+        login: Login,
+        ca: PathBuf,
+        options: &ClientOptions,
+    ) -> Result<Self, ClientError> {
+        let (quic, cluster) = load_authorities(&ca).await?;
+        Self::with(cluster, Identity::Login { login, ca }, quic, options)
+    }
+
+    fn with(
+        cluster: ClusterId,
+        identity: Identity,
+        quic: quinn::ClientConfig,
+        options: &ClientOptions,
+    ) -> Result<Self, ClientError> {
         Ok(Self {
-            quic,
+            cluster,
+            identity,
+            quic: Arc::new(Mutex::new(quic)),
+            transport: Arc::new(transport(options)?),
             endpoint_v4: Arc::default(),
             endpoint_v6: Arc::default(),
             lookups: Arc::default(),
@@ -80,23 +121,46 @@ impl Dialer {
         })
     }
 
+    /// Finds a node at one of the `addresses`, and returns its id and that address. Only for a client with a login.
+    pub(crate) async fn find_node(&self, addresses: &[String]) -> Result<(NodeId, String), ClientError> {
+        // The handshake accepts every node, whatever this name is.
+        let name = node_name(NodeId(0), self.cluster);
+        let attempt = |text: &String| {
+            let connecting = self.clone().connect(text.clone(), name.clone());
+            let text = text.clone();
+            async move { Ok((connecting.await?, text)) }
+        };
+        let attempts: Vec<_> = addresses.iter().map(attempt).collect();
+        let (connection, address) =
+            first_success(attempts).await.map_err(|failures: Vec<Vec<Failure>>| {
+                match summed_up(failures.into_iter().flatten()) {
+                    Failure { reason, untrusted: true } => ClientError::Untrusted { tried: reason },
+                    Failure { reason, untrusted: false } => ClientError::Unreachable { tried: reason },
+                }
+            })?;
+
+        match peer_holder(&connection, self.cluster)? {
+            Holder::Node(node) => Ok((node, address)),
+            Holder::Authority | Holder::Client(_) => Err(TlsError::NoCertificate.into()),
+        }
+    }
+
     /// Connects to `node`. Each of `addresses` is a host name or IP address with a port.
     pub(crate) async fn dial(
         &self,
         node: NodeId,
         addresses: &[String],
-        profile: &Profile,
         options: &ClientOptions,
     ) -> Result<Arc<Link>, CallError> {
-        self.reload(profile).await;
-        let name = node_name(node, profile.cluster);
-        let attempts: Vec<_> =
-            addresses.iter().map(|text| self.clone().connect(text.clone(), name.clone())).collect();
+        self.reload().await;
+        let proof = self.proof().await?;
+        let name = node_name(node, self.cluster);
+        let attempt = |text: &String| self.clone().connect_to(node, text.clone(), name.clone());
+        let attempts: Vec<_> = addresses.iter().map(attempt).collect();
         let connection = first_success(attempts)
             .await
             .map_err(|failures| all_failed(node, failures.into_iter().flatten()))?;
-        expect_node(&connection, profile.cluster, node).map_err(|error| fatal(error.into()))?;
-        let link = Link::greet(node, connection.clone(), &options.name, options.silence).await;
+        let link = Link::greet(node, connection.clone(), proof, options).await;
         let link = link.map_err(|error| match error {
             LinkError::Protocol { node, source } => fatal(ClientError::Protocol { node, source }),
             // A node checks the client's certificate after the client has completed the handshake.
@@ -104,12 +168,13 @@ impl Dialer {
             | LinkError::Full { .. }
             | LinkError::Finished { .. }
             | LinkError::Unanswered { .. } => match connection.close_reason() {
-                Some(reason) => all_failed(node, [ended(&connection.remote_address(), &reason)]),
+                Some(reason) => refused_login(node, &reason)
+                    .unwrap_or_else(|| all_failed(node, [ended(&connection.remote_address(), &reason)])),
                 None => CallError::NotSent { reason: error.to_string() },
             },
         })?;
-        if link.welcome.cluster != profile.cluster {
-            let (expected, found) = (profile.cluster, link.welcome.cluster);
+        if link.welcome.cluster != self.cluster {
+            let (expected, found) = (self.cluster, link.welcome.cluster);
             return Err(fatal(ClientError::WrongCluster { node, expected, found }));
         }
         if let Some(found) = link.welcome.origin {
@@ -121,8 +186,14 @@ impl Dialer {
         Ok(link)
     }
 
+    async fn proof(&self) -> Result<Option<LoginProof>, CallError> {
+        let Identity::Login { login, .. } = &self.identity else { return Ok(None) };
+        let missing = |error| CallError::Untrusted { reason: format!("the client has no token: {error}") };
+        login.proof().await.map(Some).map_err(missing)
+    }
+
     /// Uses what the certificate files have now. Keeps the current certificates if the files are not usable.
-    async fn reload(&self, profile: &Profile) {
+    async fn reload(&self) {
         {
             let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
             if loaded.elapsed() < RELOAD_INTERVAL {
@@ -130,8 +201,37 @@ impl Dialer {
             }
             *loaded = Instant::now();
         }
-        let credentials = profile.credentials.clone();
-        drop(tokio::task::spawn_blocking(move || profile::reload(&credentials)).await);
+        match self.identity.clone() {
+            Identity::Certificate(credentials) => {
+                drop(tokio::task::spawn_blocking(move || profile::reload(&credentials)).await);
+            }
+            Identity::Login { ca, .. } => {
+                if let Ok((quic, cluster)) = load_authorities(&ca).await
+                    && cluster == self.cluster
+                {
+                    *self.quic.lock().unwrap_or_else(PoisonError::into_inner) = quic;
+                }
+            }
+        }
+    }
+
+    fn quic(&self) -> quinn::ClientConfig {
+        let mut quic = self.quic.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        quic.transport_config(Arc::clone(&self.transport));
+        quic
+    }
+
+    /// As [`Dialer::connect`], and fails if another node than `node` answers.
+    async fn connect_to(
+        self,
+        node: NodeId,
+        text: String,
+        name: String,
+    ) -> Result<quinn::Connection, Vec<Failure>> {
+        let cluster = self.cluster;
+        let connection = self.connect(text.clone(), name).await?;
+        expect_node(&connection, cluster, node).map_err(|error| vec![failed(&text, &error)])?;
+        Ok(connection)
     }
 
     /// Connects to the address `text`. The server must present a certificate for `name`.
@@ -174,7 +274,7 @@ impl Dialer {
             // `connect_with` sends at once, so call it only when this attempt starts.
             async move {
                 let endpoint = dialer.endpoint(address).map_err(|error| failed(&address, &error))?;
-                let connecting = endpoint.connect_with(dialer.quic, address, &name);
+                let connecting = endpoint.connect_with(dialer.quic(), address, &name);
                 let connecting = connecting.map_err(|error| failed(&address, &error))?;
                 connecting.await.map_err(|error| ended(&address, &error))
             }
@@ -239,15 +339,31 @@ fn ended(at: &dyn Display, error: &quinn::ConnectionError) -> Failure {
     }
 }
 
-fn all_failed(node: NodeId, failures: impl IntoIterator<Item = Failure>) -> CallError {
+/// The error if the node has closed a new connection because of its password or token.
+fn refused_login(node: NodeId, error: &quinn::ConnectionError) -> Option<CallError> {
+    let quinn::ConnectionError::ApplicationClosed(close) = error else { return None };
+    let reason = String::from_utf8_lossy(&close.reason).into_owned();
+    (close.error_code == CLOSE_CODE_LOGIN.into()).then(|| fatal(ClientError::LoginRefused { node, reason }))
+}
+
+fn summed_up(failures: impl IntoIterator<Item = Failure>) -> Failure {
     let failures: Vec<_> = failures.into_iter().collect();
     let untrusted = failures.iter().any(|failure| failure.untrusted);
     // If a server answered at one address and rejected the certificate, the failures of other
     // addresses do not matter.
     let told = failures.into_iter().filter(|failure| failure.untrusted == untrusted);
-    let reason = told.map(|failure| failure.reason).collect::<Vec<_>>().join(", ");
+    Failure { reason: told.map(|failure| failure.reason).collect::<Vec<_>>().join(", "), untrusted }
+}
+
+fn all_failed(node: NodeId, failures: impl IntoIterator<Item = Failure>) -> CallError {
+    let Failure { reason, untrusted } = summed_up(failures);
     let reason = format!("node {node} at {reason}");
     if untrusted { CallError::Untrusted { reason } } else { CallError::NotSent { reason } }
+}
+
+async fn load_authorities(path: &Path) -> Result<(quinn::ClientConfig, ClusterId), ClientError> {
+    let text = profile::read_in_background(path.to_owned()).await?;
+    Ok(login_config(&PemFile { path, text: &text })?)
 }
 
 fn fatal(error: ClientError) -> CallError {

@@ -124,6 +124,32 @@ pub enum ClientError {
     /// The operating system provides no UDP socket.
     #[error("E3121 cannot open a UDP socket: {source}; check the limits for open files and ports")]
     Socket { source: Arc<std::io::Error> },
+    /// The URL of the cluster is not valid. Nothing was done.
+    #[error(
+        "E3122 the URL of the cluster is not valid: {reason}; expected tidelog://USER:PASSWORD@HOST:PORT?ca=FILE, \
+         tidelog://HOST:PORT?ca=FILE&token_file=FILE or file:///PATH/client.toml"
+    )]
+    Url { reason: &'static str },
+    /// A node has refused the password or the token. Nothing was done.
+    #[error("E3123 node {node} has refused the login: {reason}")]
+    LoginRefused { node: NodeId, reason: String },
+    /// The partition does not end where a conditional append has expected. Nothing was appended.
+    #[error(
+        "E3124 partition {partition} of channel `{channel}` ends at offset {end}, but the append expects {expected}; \
+         nothing was appended: read the partition up to its end, and decide again"
+    )]
+    Conflict { channel: String, partition: u32, expected: Offset, end: Offset },
+    /// The records of an atomic append do not make one batch. None was sent.
+    #[error(
+        "E3125 the records do not make one batch: {reason}; none was sent: change the records, or append fewer at once"
+    )]
+    NoBatch { reason: String },
+    /// Records of a producer have failed. `unknown` of them may still be in the log.
+    #[error(
+        "E3126 {failed} records of this producer are not acknowledged, and {unknown} of them may be stored all the same: the \
+         delivery of each record tells its outcome; the first failed with: {first}"
+    )]
+    Undelivered { failed: u64, unknown: u64, first: Box<ClientError> },
     /// The worker no longer holds a lock. No record of this request was acknowledged.
     #[error("E3150 node {node} refused an acknowledgement: {reply}")]
     LockLost { node: NodeId, reply: ErrorReply },
@@ -163,7 +189,13 @@ impl ClientError {
             Self::UnexpectedAnswer(error) => error.outcome,
             Self::Refused { reply, .. } => Outcome::of(reply),
             Self::GroupNotCreated { source, .. } => source.outcome(),
+            Self::Undelivered { unknown: 1.., .. } => Outcome::Unknown,
             Self::LockLost { .. }
+            | Self::Undelivered { .. }
+            | Self::Url { .. }
+            | Self::LoginRefused { .. }
+            | Self::Conflict { .. }
+            | Self::NoBatch { .. }
             | Self::NoDeadLetterName { .. }
             | Self::WrongRecords { .. }
             | Self::ProfileFile { .. }
@@ -198,6 +230,9 @@ impl ClientError {
                 format!("node {node}: {}", reply.code.reason())
             }
             Self::GroupNotCreated { source, .. } => source.reason(),
+            Self::Undelivered { first, .. } => first.reason(),
+            Self::LoginRefused { node, .. } => format!("node {node} has refused the login"),
+            Self::Conflict { end, .. } => format!("the partition ends at offset {end}"),
             Self::WrongRecords { node, why } => format!("node {node}: {why}"),
             Self::UnexpectedAnswer(UnexpectedAnswer { node: Some(node), .. }) => {
                 format!("node {node} sent an unexpected answer")
@@ -224,6 +259,8 @@ impl ClientError {
             | Self::Discontinuity { .. }
             | Self::Record(_)
             | Self::Option { .. }
+            | Self::Url { .. }
+            | Self::NoBatch { .. }
             | Self::NoDeadLetterName { .. }
             | Self::Socket { .. } => self.to_string(),
         }

@@ -1,49 +1,7 @@
-//! Rust client for tidelog: produces and consumes records over QUIC with mutual TLS.
-//!
-//! ```no_run
-//! # async fn example() -> Result<(), tidelog_client::ClientError> {
-//! use tidelog_client::{Client, ClientOptions, ConsumerOptions, NewRecord, ProducerOptions, Profile, Start};
-//!
-//! let profile = Profile::load("cluster/client.toml".as_ref())?;
-//! let client = Client::new(profile, ClientOptions::default())?;
-//! let producer = client.producer("flights", ProducerOptions::default()).await?;
-//! let delivery = producer.send(NewRecord::value("AA11,JFK,LAX")).await?;
-//! println!("durable at offset {}", delivery.delivered().await?.offset);
-//!
-//! let mut consumer = client.consumer("flights", 0, Start::Earliest, ConsumerOptions::default()).await?;
-//! for record in consumer.poll().await?.records {
-//!     println!("{}: {:?}", record.offset, record.value);
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! 1. [`Profile`] describes a cluster: the addresses of its nodes, its certificate authority, and
-//!    the client's certificate.
-//! 2. [`Client`] connects to any node that answers and learns the other nodes and the leaders from
-//!    it. It refreshes this knowledge after errors. If a node does not answer a request and sends
-//!    no packet for 150 ms, the client treats it as dead and asks the others.
-//! 3. [`Producer`] sends batches to the leaders, several in flight and in order. It retries
-//!    unanswered batches until their deadline. A retry never creates a duplicate, because nodes
-//!    recognise it by producer id and sequence number.
-//! 4. [`Consumer`] reads one partition. It checks the checksum of every batch, and that no offset
-//!    is missing. By default it returns no records of open or aborted transactions.
-//! 5. [`Worker`] treats a channel as a work queue. It locks single records, and acknowledges each.
-//!
-//! Every wait has a deadline and every queue has a limit. [`ClientError::outcome`] says whether a
-//! failed request took effect.
-//!
-//! The client uses the clock of tokio, and the wall clock only for timestamps and delays of records (see
-//! `clock`). It uses no random numbers: pauses between retries are fixed, and a busy node chooses
-//! the pause itself.
-//!
-//! Not here: members of consumer groups. They are Kafka clients. This client only shows and changes
-//! their groups ([`Client::consumer_groups`]). A cursor ([`Client::set_cursor`]) stores the position of
-//! one reader.
+#![doc = include_str!("../README.md")]
 
 mod admin;
-mod balance;
-mod certificates;
+mod appender;
 mod client;
 mod clock;
 mod cluster;
@@ -51,30 +9,31 @@ mod consumer;
 mod dial;
 mod error;
 mod link;
-mod mirrors;
-mod monitoring;
+mod login;
 mod options;
+mod positions;
 mod producer;
 mod profile;
-mod queues;
-mod quotas;
 mod requests;
 mod search;
+mod stream;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod transactions;
+mod url;
 mod worker;
 
-pub use admin::{Appended, Balance, channel_portions};
-pub use certificates::RevokedCertificates;
+pub use admin::{Admin, Balance, DEAD_LETTER_CHANNEL, RevokedCertificates, channel_portions};
+pub use appender::{Appended, Appender};
+pub use bytes::Bytes;
 pub use client::Client;
 pub use consumer::{Consumer, Fetched, Start};
 pub use error::{ClientError, Outcome};
-pub use options::{ClientOptions, ConsumerOptions, ProducerOptions, WorkerOptions};
+pub use login::Login;
+pub use options::{ClientOptions, ConsumerOptions, ProducerOptions, StreamOptions, WorkerOptions};
 pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, ProducerSummary};
 pub use profile::{Profile, ProfileNode};
-pub use queues::DEAD_LETTER_CHANNEL;
+pub use stream::{ChannelRecord, ChannelStream};
+pub use tidelog_messages::access::{Acl, UserKeys};
 pub use tidelog_messages::protocol::{
     AcknowledgeType, DeadLetterAction, DeadLetterInfo, FailureReport, QueueInfo, Settled, ShareGroupInfo,
     ShareGroupSummary,
@@ -101,8 +60,23 @@ pub use tidelog_messages::protocol::{
 pub use tidelog_messages::protocol::{
     ClusterConfig, RevertedSetting, SettingOfNodes, UnusableSection, UsedSetting, ValueSource,
 };
+pub use tidelog_messages::protocol::{
+    Commit, MirrorCreation, MirrorPlan, MirrorProblem, MirrorRequest, MirrorSpec, MirrorStatus, OffsetSpec,
+    ProtocolError, QueueUsage, TokenError, TokenLogin, UnexpectedAnswer,
+};
 pub use tidelog_messages::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
-pub use tidelog_wire::batch::Codec;
+pub use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
+/// All types of the native protocol, also those that occur only inside of others.
+pub use tidelog_messages::{access, protocol, quotas};
+pub use tidelog_tls::{Credentials, TlsError};
+pub use tidelog_wire::batch::{BatchError, Codec};
+pub use tidelog_wire::certificates::{CertificateStatus, Revocation};
 pub use tidelog_wire::codes::{Code, Coded, ErrorText};
-pub use tidelog_wire::records::{DELIVER_AT, Record, RecordHeader};
+pub use tidelog_wire::ids::{
+    CertificateId, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset,
+    Partition, ProducerId, TimestampMs,
+};
+pub use tidelog_wire::records::{BuildError, DELIVER_AT, Record, RecordHeader, RecordsError};
+/// All ids and the descriptions of certificates, also those that occur only inside of other types.
+pub use tidelog_wire::{certificates, ids};
 pub use worker::{Job, Worker};

@@ -24,17 +24,18 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tidelog_messages::protocol::{
-    AnswerFrame, Frame, FrameLimits, Hello, HelloAnswer, ProtocolError, Request, Welcome, encode_request,
+    AnswerFrame, Frame, FrameLimits, Hello, HelloAnswer, LoginProof, ProtocolError, Request, Welcome,
+    encode_request,
 };
 use tidelog_wire::ids::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 mod watch;
 
+use crate::options::ClientOptions;
 use watch::Owed;
 
 /// Most unanswered requests on one lane.
@@ -126,15 +127,19 @@ impl Link {
     pub(crate) async fn greet(
         node: NodeId,
         connection: quinn::Connection,
-        client: &str,
-        silence: Duration,
+        proof: Option<LoginProof>,
+        options: &ClientOptions,
     ) -> Result<Arc<Self>, LinkError> {
+        let client = options.name.as_str();
         let lost = |reason: String| LinkError::Lost { node, reason };
         let refused = |source| LinkError::Protocol { node, source };
         let open = async || connection.open_bi().await.map_err(|error| lost(error.to_string()));
         let (mut send, mut receive) = open().await?;
         let mut hello = BytesMut::new();
         Hello::new(client).encode(&mut hello).map_err(refused)?;
+        if let Some(proof) = proof {
+            proof.encode(&mut hello).map_err(refused)?;
+        }
         send.write_all(&hello).await.map_err(|error| lost(error.to_string()))?;
         let mut received = BytesMut::new();
         let frame = read_frame(&mut receive, &mut received, node, &AtomicU64::new(0)).await?;
@@ -163,7 +168,7 @@ impl Link {
         let produce = lane(send, receive, BytesMut::new());
         let (send, receive) = open().await?;
         let fetch = lane(send, receive, BytesMut::new());
-        tokio::spawn(watch::run(connection.clone(), owed.clone(), silence));
+        tokio::spawn(watch::run(connection.clone(), owed.clone(), options.silence));
         let lanes = [control, produce, fetch];
         let slots = usize::try_from(welcome.limits.requests_max).unwrap_or(usize::MAX);
         let fetches = Arc::new(Semaphore::new((slots / 2).clamp(1, FETCHES_MAX)));

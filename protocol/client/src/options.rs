@@ -6,7 +6,9 @@ use tidelog_wire::batch::Codec;
 use tidelog_wire::limits;
 use tidelog_wire::records::BuilderLimits;
 
+use crate::consumer::Start;
 use crate::error::ClientError;
+use crate::login::Login;
 
 /// Most batches in flight per partition. Nodes remember this many batches of a producer to
 /// recognise retries.
@@ -14,7 +16,7 @@ pub(crate) const IN_FLIGHT_CAP: usize = 5;
 
 /// Longest delivery timeout. Nodes remember the batches of a producer for at least an hour. After
 /// that they would accept a retry as a new batch.
-const DELIVERY_MAX: Duration = Duration::from_secs(30 * 60);
+pub(crate) const DELIVERY_MAX: Duration = Duration::from_secs(30 * 60);
 /// Upper limit of all other timeouts.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -35,6 +37,8 @@ pub struct ClientOptions {
     pub keep_alive: Duration,
     /// The client closes a connection after receiving nothing for this long.
     pub idle: Duration,
+    /// For [`Client::connect_with`](crate::Client::connect_with) and a URL with hosts: a login that is not in the URL.
+    pub login: Option<Login>,
 }
 
 impl Default for ClientOptions {
@@ -47,6 +51,7 @@ impl Default for ClientOptions {
             retry_pause: Duration::from_millis(20),
             keep_alive: Duration::from_millis(50),
             idle: Duration::from_secs(2),
+            login: None,
         }
     }
 }
@@ -133,12 +138,19 @@ impl ProducerOptions {
         )?;
         range("buffer_bytes", self.buffer_bytes, 64 * limits::KIB, 2048 * limits::MIB, "64 KiB to 2 GiB")?;
         range("queue_records", self.queue_records, 1, 1 << 24, "1 to 16777216")?;
-        let age_ms = usize::try_from(self.metadata_max_age.as_millis()).unwrap_or(usize::MAX);
-        range("metadata_max_age", age_ms, 100, 86_400_000, "100 to 86400000 ms")?;
+        check_metadata_max_age(self.metadata_max_age)?;
         not_beyond("delivery_timeout", self.delivery_timeout, DELIVERY_MAX, "at most 30 minutes")?;
         not_beyond("attempt_timeout", self.attempt_timeout, WAIT_MAX, "at most a day")?;
         not_beyond("linger", self.linger, WAIT_MAX, "at most a day")
     }
+}
+
+fn check_metadata_max_age(age: Duration) -> Result<(), ClientError> {
+    if (Duration::from_millis(100)..=WAIT_MAX).contains(&age) {
+        return Ok(());
+    }
+    let found = age.as_millis().to_string();
+    Err(ClientError::Option { name: "metadata_max_age", found, allowed: "100 to 86400000 ms" })
 }
 
 fn not_beyond(
@@ -183,12 +195,47 @@ impl Default for ConsumerOptions {
     }
 }
 
+/// Options of a stream of a whole channel.
+#[derive(Clone, Debug)]
+pub struct StreamOptions {
+    /// The consumer group that stores the offsets of the stream. It must have no Kafka members.
+    pub group: Option<String>,
+    /// Where the stream begins if its group has no offset for this channel.
+    pub start: Start,
+    /// How often the stream looks for added partitions, from 100 ms to a day.
+    pub metadata_max_age: Duration,
+    /// Options for each partition.
+    pub consumer: ConsumerOptions,
+}
+
+impl Default for StreamOptions {
+    fn default() -> Self {
+        Self {
+            group: None,
+            start: Start::Earliest,
+            metadata_max_age: Duration::from_secs(10),
+            consumer: ConsumerOptions::default(),
+        }
+    }
+}
+
+impl StreamOptions {
+    /// The default options for a stream that resumes from the offsets of `group`.
+    pub fn group(group: impl Into<String>) -> Self {
+        Self { group: Some(group.into()), ..Self::default() }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ClientError> {
+        check_metadata_max_age(self.metadata_max_age)
+    }
+}
+
 /// Options of a worker.
 #[derive(Clone, Debug)]
 pub struct WorkerOptions {
     /// Name of the share group. Its workers share the records of the channel.
     pub group: String,
-    /// Names and values of settings for a new group. They replace those of [`crate::Client::create_share_group`].
+    /// Names and values of settings for a new group. They replace those of [`Admin::create_share_group`](crate::Admin::create_share_group).
     /// A group that exists keeps its settings.
     pub settings: Vec<(String, String)>,
     /// Most bytes of one take. A node returns a single larger record, too.

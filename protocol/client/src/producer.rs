@@ -8,7 +8,7 @@
 //!   partition, as with Kafka's producers.
 //! - [`Producer::send`] returns when the record is queued. It waits while
 //!   [`ProducerOptions::buffer_bytes`] are queued or in flight. The returned [`Delivery`] tells the
-//!   result.
+//!   result, and [`Producer::flush`] reports every failure.
 //! - Records of one partition keep the order of the calls of `send`. If a record fails permanently,
 //!   the producer also fails all later records that are already queued, so that none overtakes it.
 //!
@@ -24,7 +24,7 @@ use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, Offset, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::records::{BatchBuilder, BuildError, DELIVER_AT};
+use tidelog_wire::records::{BatchBuilder, BuildError, DELIVER_AT, Pushed};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -33,8 +33,13 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::options::ProducerOptions;
 
+mod delivery;
 mod flight;
 mod partition;
+
+pub use delivery::{Delivered, Delivery};
+use delivery::{Failures, Reporter, task_ended};
+pub(crate) use flight::sequence_after;
 
 /// A partition counts as blocked if its oldest batch is in flight for this long.
 const HELD_UP: Duration = Duration::from_millis(250);
@@ -70,7 +75,7 @@ impl NewRecord {
     /// Lets work queues deliver the record at `time` at the earliest. Other consumers see it at once.
     ///
     /// This sets the header [`DELIVER_AT`]. Nodes refuse a time in the future unless the channel has the setting
-    /// `delivery.delay.enable`: see [`Client::settings`].
+    /// `delivery.delay.enable`: see [`Admin::settings`](crate::Admin::settings).
     #[must_use]
     pub fn deliver_at(mut self, time: TimestampMs) -> Self {
         self.headers.retain(|(key, _)| key != DELIVER_AT);
@@ -85,6 +90,16 @@ impl NewRecord {
         self.deliver_at(TimestampMs(crate::clock::now().get().saturating_add(delay_ms)))
     }
 
+    /// Adds the record to a batch. It gets the time `now` unless it has one.
+    pub(crate) fn push_to(&self, builder: &mut BatchBuilder, now: TimestampMs) -> Result<Pushed, BuildError> {
+        builder.push(
+            self.timestamp.unwrap_or(now),
+            self.key.as_deref(),
+            self.value.as_deref(),
+            &self.headers(),
+        )
+    }
+
     fn headers(&self) -> Vec<(&[u8], Option<&[u8]>)> {
         self.headers.iter().map(|(key, value)| (key.as_ref(), value.as_deref())).collect()
     }
@@ -93,37 +108,6 @@ impl NewRecord {
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let headers = self.headers.iter().map(|(key, value)| key.len() + length(value));
         length(&self.key) + length(&self.value) + headers.sum::<usize>()
-    }
-}
-
-/// Position of a delivered record. The record is durable on a quorum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Delivered {
-    /// Partition of the record.
-    pub partition: u32,
-    /// Offset of the record.
-    pub offset: Offset,
-    /// When the leader appended its batch.
-    pub append_time: TimestampMs,
-}
-
-/// The future result of a record. Dropping it does not cancel the record.
-#[derive(Debug)]
-pub struct Delivery(oneshot::Receiver<Result<Delivered, ClientError>>);
-
-impl Delivery {
-    /// Waits until the record is durable or has failed permanently. Returns at the latest when the
-    /// delivery timeout of the preceding records has expired.
-    ///
-    /// # Errors
-    /// Why the record failed. [`ClientError::may_have_committed`] says whether it may still be in
-    /// the log.
-    pub async fn delivered(self) -> Result<Delivered, ClientError> {
-        let lost = |_| {
-            let (what, last) = ("Produce".to_owned(), "the producer's task ended".to_owned());
-            Err(ClientError::MayHaveCommitted { what, last })
-        };
-        self.0.await.unwrap_or_else(lost)
     }
 }
 
@@ -198,7 +182,7 @@ struct QueuedRecord {
     bytes: usize,
     /// Share of the buffer, released when the record has succeeded or failed.
     permit: OwnedSemaphorePermit,
-    outcome: oneshot::Sender<Result<Delivered, ClientError>>,
+    reporter: Reporter,
 }
 
 /// State that the tasks of a producer share.
@@ -212,6 +196,7 @@ struct Shared {
     sticky: AtomicUsize,
     /// By partition. It only grows.
     progress: RwLock<Vec<Progress>>,
+    failures: Arc<Failures>,
 }
 
 /// What the task of one partition reports.
@@ -356,6 +341,7 @@ impl Producer {
             batch_bytes_max,
             sticky: AtomicUsize::new(0),
             progress: RwLock::default(),
+            failures: Arc::default(),
             options,
         });
         let mut outlets = Vec::new();
@@ -391,10 +377,11 @@ impl Producer {
         let wanted = (bytes + RECORD_OVERHEAD_BYTES).min(self.shared.options.buffer_bytes);
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
         let permit = self.buffer.clone().acquire_many_owned(wanted).await.map_err(|_| ClientError::Closed)?;
-        let (outcome, delivery) = oneshot::channel();
-        let queued = Queued::Record(QueuedRecord { record, bytes, permit, outcome });
-        queue.send(queued).await.map_err(|_| ClientError::Closed)?;
-        Ok(Delivery(delivery))
+        // First, so that a cancelled call leaves no record that counts as failed.
+        let place = queue.reserve().await.map_err(|_| ClientError::Closed)?;
+        let (reporter, delivery) = Reporter::new(Arc::clone(&self.shared.failures));
+        place.send(Queued::Record(QueuedRecord { record, bytes, permit, reporter }));
+        Ok(delivery)
     }
 
     /// Checks that the record fits into a normal batch, or else into the largest batch that the
@@ -445,20 +432,37 @@ impl Producer {
         self.with_outlets(|outlets| outlets.iter().map(|outlet| outlet.queue.clone()).collect())
     }
 
-    /// Waits until all queued records have succeeded or failed.
-    pub async fn flush(&self) {
+    /// Waits until all queued records have succeeded or failed. Success means that each record of this producer so far is durable.
+    ///
+    /// # Errors
+    /// [`ClientError::Undelivered`] if any record has failed since the start, or since [`Producer::take_failure`]. That includes
+    /// failures which a delivery or an earlier flush has reported.
+    pub async fn flush(&self) -> Result<(), ClientError> {
         let queues = self.queues();
         let mut ends = Vec::with_capacity(queues.len());
         for queue in queues {
             let (done, end) = oneshot::channel();
-            if queue.send(Queued::Flush(done)).await.is_ok() {
-                ends.push(end);
-            }
+            // If the task has ended, the wait below fails.
+            drop(queue.send(Queued::Flush(done)).await);
+            ends.push(end);
         }
+        let mut has_ended = false;
         for end in ends {
-            // An error means that the task has ended, and so have all its records.
-            drop(end.await);
+            has_ended |= end.await.is_err();
         }
+        self.verdict(has_ended)
+    }
+
+    /// Returns the error that [`Producer::flush`] would return now, and forgets it. Call it when you have dealt with the failed
+    /// records, and want to go on with this producer.
+    #[must_use]
+    pub fn take_failure(&self) -> Option<ClientError> {
+        self.shared.failures.take()
+    }
+
+    fn verdict(&self, has_task_ended: bool) -> Result<(), ClientError> {
+        self.shared.failures.check()?;
+        if has_task_ended { Err(task_ended()) } else { Ok(()) }
     }
 
     /// Returns the statistics so far.
@@ -470,15 +474,18 @@ impl Producer {
 
     /// Sends the queued records, waits for them, and returns the statistics. Returns at the latest
     /// after the delivery timeout.
-    pub async fn close(self) -> ProducerSummary {
+    ///
+    /// # Errors
+    /// As [`Producer::flush`].
+    pub async fn close(self) -> Result<ProducerSummary, ClientError> {
         let outlets = self.outlets.write().unwrap_or_else(PoisonError::into_inner).take();
         // Drops all queues first, so that the tasks end at the same time.
         let tasks: Vec<_> = outlets.into_iter().flatten().map(|outlet| outlet.task).collect();
+        let mut has_panicked = false;
         for task in tasks {
-            // If a task panicked, the deliveries of its records return an error.
-            drop(task.await);
+            has_panicked |= task.await.is_err();
         }
-        self.summary()
+        self.verdict(has_panicked).map(|()| self.summary())
     }
 }
 
@@ -505,7 +512,7 @@ mod tests {
         eventually_async("the partition is held up", async || producer.shared.is_held_up(1)).await;
         for _ in 0..10 {
             let delivery = producer.send(NewRecord::value("flows")).await.unwrap();
-            assert_eq!(delivery.delivered().await.unwrap().partition, 0);
+            assert_eq!(delivery.await.unwrap().partition, 0);
         }
     }
     /// Regression test. The node rejected one batch permanently. The producer reported the later
@@ -518,7 +525,7 @@ mod tests {
         let options = ProducerOptions { batch_records: 1, ..ProducerOptions::default() };
         let producer = client.producer(CHANNEL, options).await.unwrap();
         // The producer sends several batches at once only after the first acknowledgement.
-        producer.send(NewRecord::value("first")).await.unwrap().delivered().await.unwrap();
+        producer.send(NewRecord::value("first")).await.unwrap().await.unwrap();
         let refused = refusal(ErrorCode::InvalidBatch, Retry::Never);
         cluster.with(|state| {
             state.withheld.send_replace(true);
@@ -532,7 +539,7 @@ mod tests {
         eventually_async("the queue is empty", async || queue.capacity() == queue.max_capacity()).await;
         cluster.with(|state| state.withheld.send_replace(false));
         for delivery in deliveries {
-            let error = delivery.delivered().await.unwrap_err();
+            let error = delivery.await.unwrap_err();
             assert_eq!(error.outcome(), Outcome::NotCommitted, "{error}");
         }
         assert_eq!(cluster.values(), ["first"]);
@@ -550,7 +557,7 @@ mod tests {
         let mut keys = (0_u8..).map(|byte| vec![byte]);
         let key = keys.find(|key| partition_of(key, 2).get() == 1).unwrap();
         let record = NewRecord::keyed(key, "paid");
-        let first = producer.send(record.clone()).await.unwrap().delivered().await.unwrap();
+        let first = producer.send(record.clone()).await.unwrap().await.unwrap();
         assert_eq!(first.partition, 0);
 
         cluster.with(|state| state.orphan = true);
@@ -558,15 +565,5 @@ mod tests {
         eventually_async("the producer knows the partition", async || producer.queues().len() == 2).await;
         let _held_up = producer.send(record).await.unwrap();
         eventually_async("the key has moved", async || producer.shared.is_held_up(1)).await;
-    }
-
-    /// Regression test. The task of a producer ended with a batch in flight, and the client
-    /// reported its records as not sent.
-    #[tokio::test]
-    async fn a_record_whose_task_has_ended_may_have_committed() {
-        let (outcome, delivery) = oneshot::channel();
-        drop(outcome);
-        let error = Delivery(delivery).delivered().await.unwrap_err();
-        assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     }
 }

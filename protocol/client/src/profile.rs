@@ -105,6 +105,13 @@ pub(crate) fn reload(credentials: &Credentials) -> Result<bool, ClientError> {
     Ok(credentials.replace(&read_credentials(credentials.paths())?, crate::clock::now())?)
 }
 
+/// Reads a small file on a thread that may block.
+pub(crate) async fn read_in_background(path: PathBuf) -> Result<String, ClientError> {
+    let own_path = path.clone();
+    let reading = tokio::task::spawn_blocking(move || read(&own_path)).await;
+    reading.map_err(|error| ClientError::ProfileFile { path, source: Arc::new(error.into()) })?
+}
+
 fn read(path: &Path) -> Result<String, ClientError> {
     let failed = |source| ClientError::ProfileFile { path: path.to_path_buf(), source: Arc::new(source) };
     let length = std::fs::metadata(path).map_err(failed)?.len();

@@ -38,14 +38,14 @@ async fn send(producer: &Producer, values: &[String]) -> Vec<Delivery> {
 /// Checks that all records were delivered, with consecutive offsets.
 async fn all_delivered(deliveries: Vec<Delivery>) {
     for (expected, delivery) in (0..).zip(deliveries) {
-        assert_eq!(delivery.delivered().await.unwrap().offset, Offset(expected));
+        assert_eq!(delivery.await.unwrap().offset, Offset(expected));
     }
 }
 
 async fn outcomes(deliveries: Vec<Delivery>) -> Vec<Result<u64, ClientError>> {
     let mut outcomes = Vec::new();
     for delivery in deliveries {
-        outcomes.push(delivery.delivered().await.map(|delivered| delivered.offset.get()));
+        outcomes.push(delivery.await.map(|delivered| delivered.offset.get()));
     }
     outcomes
 }
@@ -67,7 +67,7 @@ async fn produced_records_are_consumed_in_order() {
     let options = ProducerOptions { codec: Codec::Lz4, ..small_batches() };
     let producer = client.producer(CHANNEL, options).await.unwrap();
     all_delivered(send(&producer, &values(0..500)).await).await;
-    let summary = producer.close().await;
+    let summary = producer.close().await.unwrap();
     assert_eq!((summary.records(), summary.retries(), summary.duplicates()), (500, 0, 0));
     assert_eq!(summary.partitions[0].last_offset, Some(Offset(499)));
 
@@ -107,7 +107,7 @@ async fn a_retry_after_a_lost_answer_creates_no_duplicate() {
     let offsets = outcomes(send(&producer, &values(10..100)).await).await;
     assert_eq!(offsets.into_iter().map(Result::unwrap).collect::<Vec<_>>(), (10..100).collect::<Vec<_>>());
     assert_eq!(cluster.values(), values(0..100), "each once, in order");
-    let summary = producer.close().await;
+    let summary = producer.close().await.unwrap();
     assert_eq!(summary.records(), 100);
     assert!(summary.duplicates() >= 1 && summary.retries() >= 2, "{summary:?}");
 }
@@ -147,13 +147,99 @@ async fn a_refused_first_batch_keeps_its_place() {
     assert_eq!(cluster.values(), values(0..50));
 }
 
+/// Regression: `flush` and `close` reported no failure. A caller that dropped its deliveries lost records without an error.
+#[tokio::test]
+async fn each_flush_and_the_close_report_a_failure_until_the_caller_takes_it() {
+    let cluster = FakeCluster::start().await;
+    let producer = client(&cluster).producer(CHANNEL, ProducerOptions::default()).await.unwrap();
+    let lose_one = async || {
+        cluster.with(|state| {
+            state.faults.push_back(Fault::Refuse(refusal(ErrorCode::InvalidBatch, Retry::Never)))
+        });
+        drop(producer.send(NewRecord::value("refused")).await.unwrap());
+    };
+    lose_one().await;
+    let error = producer.flush().await.unwrap_err();
+    assert!(matches!(error, ClientError::Undelivered { failed: 1, unknown: 0, .. }), "{error}");
+
+    producer.send(NewRecord::value("stored")).await.unwrap().await.unwrap();
+    assert!(producer.flush().await.is_err(), "another task may ask");
+    assert!(producer.take_failure().is_some());
+    producer.flush().await.unwrap();
+
+    lose_one().await;
+    assert!(matches!(producer.close().await, Err(ClientError::Undelivered { failed: 1, .. })));
+}
+
+#[tokio::test]
+async fn an_appender_repeats_a_batch_without_storing_it_twice() {
+    let cluster = FakeCluster::start().await;
+    let mut appender = client(&cluster).appender(CHANNEL, 0).await.unwrap();
+    cluster
+        .with(|state| state.faults.extend([Fault::LoseAnswer, Fault::LoseRequest, Fault::DoneButUncertain]));
+    let appended = appender.append(["one", "two"].map(NewRecord::value)).await.unwrap();
+    assert_eq!((appended.base_offset, appended.end), (Offset(0), Offset(2)));
+
+    cluster.with(|state| state.producers.clear());
+    appender.append_if(Offset(2), [NewRecord::value("after it was forgotten")]).await.unwrap();
+
+    assert_eq!(cluster.values(), ["one", "two", "after it was forgotten"]);
+}
+
+/// The lost attempt may still arrive, and the log may have reached its offset by then.
+#[tokio::test]
+async fn a_conflict_after_a_lost_attempt_is_certain_only_if_the_log_has_passed_its_offset() {
+    let cluster = FakeCluster::start().await;
+    let mut appender = client(&cluster).appender(CHANNEL, 0).await.unwrap();
+    for (end, outcome) in [(6, Outcome::NotCommitted), (4, Outcome::Unknown)] {
+        let conflict = refusal(ErrorCode::Conflict { expected: Offset(5), end: Offset(end) }, Retry::Never);
+        cluster.with(|state| state.faults.extend([Fault::LoseRequest, Fault::Refuse(conflict)]));
+
+        let error = appender.append_if(Offset(5), [NewRecord::value("late")]).await.unwrap_err();
+
+        assert_eq!(error.outcome(), outcome, "{error}");
+    }
+}
+
+/// A program must be able to name each type that it passes or gets, without depending on another crate of ours.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test reads the sources of this crate")]
+fn each_type_of_a_public_signature_is_exported() {
+    const OF_RUST: &str = "Arc Duration Fn Future Into IntoIterator Item Iterator Option Output Path PathBuf Result Self Send \
+                           String Sync Vec";
+    let words = |text: &str| -> Vec<String> {
+        let words = text.split(|letter: char| !letter.is_alphanumeric());
+        words
+            .filter(|word| word.len() > 1 && word.starts_with(char::is_uppercase))
+            .map(str::to_owned)
+            .collect()
+    };
+    let known = [words(include_str!("lib.rs")), words(OF_RUST)].concat();
+
+    let mut paths = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let source = std::fs::read_to_string(&path).unwrap();
+        for item in source.split("\n    pub ").skip(1) {
+            let is_function = item.lines().next().unwrap().contains("fn ");
+            let signature = item.split(if is_function { '{' } else { '\n' }).next().unwrap();
+            for name in words(signature) {
+                assert!(known.contains(&name), "{}: lib.rs does not export `{name}`", path.display());
+            }
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_repeated_answer_is_ignored() {
     let cluster = FakeCluster::start().await;
     cluster.with(|state| state.faults.extend([Fault::AnswerTwice, Fault::AnswerTwice]));
     let producer = client(&cluster).producer(CHANNEL, small_batches()).await.unwrap();
     all_delivered(send(&producer, &values(0..50)).await).await;
-    assert_eq!(producer.close().await.records(), 50);
+    assert_eq!(producer.close().await.unwrap().records(), 50);
 }
 
 #[tokio::test]
@@ -235,11 +321,11 @@ async fn a_timeout_after_a_sent_record_reports_an_unknown_outcome() {
 async fn a_rejection_does_not_hide_the_unknown_outcome_of_an_earlier_attempt() {
     let cluster = FakeCluster::start().await;
     let client = client(&cluster);
-    let refused = client.trim(CHANNEL, fake::LOG, Offset(0)).await.unwrap_err();
+    let refused = client.admin().trim(CHANNEL, fake::LOG, Offset(0)).await.unwrap_err();
     assert_eq!(refused.outcome(), Outcome::NotCommitted, "{refused}");
     cluster.kill(0);
     cluster.with(|state| state.leader = 1);
-    let error = client.trim(CHANNEL, fake::LOG, Offset(0)).await.unwrap_err();
+    let error = client.admin().trim(CHANNEL, fake::LOG, Offset(0)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
 }
 
@@ -324,7 +410,7 @@ async fn a_poll_returns_a_limited_amount_of_decompressed_data() {
     for _ in 0..100 {
         drop(producer.send(NewRecord::value(zeros.clone())).await.unwrap());
     }
-    producer.flush().await;
+    producer.flush().await.unwrap();
     assert_eq!(producer.summary().records(), 100);
     let mut consumer =
         client.consumer(CHANNEL, 0, Start::Earliest, ConsumerOptions::default()).await.unwrap();
@@ -390,7 +476,7 @@ async fn a_dead_node_does_not_delay_requests_to_any_node() {
     let client = Client::new(cluster.profile.clone(), options).unwrap();
     let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     let started = tokio::time::Instant::now();
-    client.create_channel(new).await.unwrap_err();
+    client.admin().create_channel(new).await.unwrap_err();
     client.producer(CHANNEL, small_batches()).await.unwrap();
     assert!(started.elapsed() < long / 4);
     client.close().await;
@@ -430,9 +516,9 @@ async fn a_creation_follows_the_retry_advice_of_its_result() {
     let client = Client::new(cluster.profile.clone(), options).unwrap();
     let new =
         |name: &str| NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    let unknown = client.create_channel(new("unknown-outcome")).await.unwrap_err();
+    let unknown = client.admin().create_channel(new("unknown-outcome")).await.unwrap_err();
     assert!(matches!(unknown, ClientError::MayHaveCommitted { .. }), "{unknown}");
-    let late = client.create_channel(new("being-deleted")).await.unwrap_err();
+    let late = client.admin().create_channel(new("being-deleted")).await.unwrap_err();
     assert!(!matches!(late, ClientError::Refused { .. }), "it retries until its deadline: {late}");
 }
 
@@ -460,7 +546,7 @@ async fn invalid_arguments_are_reported_before_anything_is_sent() {
     let refused = client.producer(CHANNEL, options).await.unwrap_err();
     assert!(matches!(refused, ClientError::Option { name: "delivery_timeout", .. }), "{refused}");
     let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    let exists = client.create_channel(new).await.unwrap_err();
+    let exists = client.admin().create_channel(new).await.unwrap_err();
     assert_eq!(exists.reply().map(|reply| reply.code.clone()), Some(ErrorCode::ChannelExists));
     let large = NewRecord::value(vec![0; 2 << 20]);
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
@@ -477,12 +563,12 @@ async fn outdated_cluster_information_is_not_accepted() {
     for leader in 0..3 {
         let cluster = FakeCluster::start().await;
         cluster.with(|state| state.leader = leader);
-        assert!(client(&cluster).cluster().await.unwrap().current, "node {leader} is up to date");
+        assert!(client(&cluster).admin().cluster().await.unwrap().current, "node {leader} is up to date");
     }
     let cluster = FakeCluster::start().await;
     cluster.with(|state| state.leader = 99);
     assert!(
-        !client(&cluster).cluster().await.unwrap().current,
+        !client(&cluster).admin().cluster().await.unwrap().current,
         "all nodes are outdated, and the answer says so"
     );
 }

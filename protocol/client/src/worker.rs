@@ -25,11 +25,11 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::admin::{leader_of, unexpected};
+use crate::admin::ITEMS_PER_REQUEST_MAX;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::options::WorkerOptions;
-use crate::queues::ITEMS_PER_REQUEST_MAX;
+use crate::requests::{leader_of, unexpected};
 
 mod job;
 mod taking;
@@ -89,15 +89,15 @@ struct Subscription {
 }
 
 impl Client {
-    /// Creates a worker for a channel. Creates its group as [`Client::create_share_group`] does, and subscribes it.
+    /// Creates a worker for a channel. Creates its group as [`Admin::create_share_group`](crate::Admin::create_share_group) does, and subscribes it.
     ///
     /// # Errors
-    /// Those of [`Client::active_channel`], [`Client::create_share_group`] and [`Client::subscribe`]. A repeated call
+    /// Those of [`Client::active_channel`], [`Admin::create_share_group`](crate::Admin::create_share_group) and [`Admin::subscribe`](crate::Admin::subscribe). A repeated call
     /// completes the work.
     pub async fn worker(&self, channel: &str, options: WorkerOptions) -> Result<Worker, ClientError> {
         let info = self.active_channel(channel).await?;
-        Box::pin(self.create_share_group(&options.group, &options.settings)).await?;
-        self.subscribe(&options.group, channel, &[]).await?;
+        Box::pin(self.admin().create_share_group(&options.group, &options.settings)).await?;
+        self.admin().subscribe(&options.group, channel, &[]).await?;
         let (channel, takes) = (channel.to_owned(), watch::Sender::new(()));
         let subscription = Arc::new(Subscription { client: self.clone(), channel, options, takes });
         let taker = Arc::new(Mutex::new(Taker::new(subscription.clone(), &info)));
@@ -126,7 +126,7 @@ impl Worker {
     /// As [`Worker::take`], but returns no job if none has arrived after `wait`. The call always awaits a node that
     /// may be locking records for it.
     ///
-    /// An empty result does not prove that the queues are empty: [`Client::share_group`] tells that.
+    /// An empty result does not prove that the queues are empty: [`Admin::share_group`](crate::Admin::share_group) tells that.
     ///
     /// # Errors
     /// As [`Worker::take`].

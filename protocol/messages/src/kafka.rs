@@ -36,3 +36,7 @@ pub use frame::{
     encode_response, encode_response_parts, frame_bytes,
 };
 pub use messages::*;
+
+/// The client id of a mirror. Its source shows this name in its logs, and can give it a quota. `copy-tail` gives records other
+/// offsets, so a node does not test the conditions in the headers of this client.
+pub const MIRROR_CLIENT_ID: &str = "tidelog-mirror";

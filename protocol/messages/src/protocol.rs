@@ -36,6 +36,7 @@ mod frame;
 mod health;
 mod hello;
 mod keys;
+mod login;
 mod mirror_jobs;
 mod mirror_plans;
 mod mirrors;
@@ -58,7 +59,7 @@ pub use answer::{
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
-pub use appends::{AppendRequest, AppendedPart, IdempotencyKey};
+pub use appends::{AppendRequest, AppendedPart, Condition, IdempotencyKey};
 pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, CopyKeysRequest, HOLD_MAX};
 pub use balance::{
     BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
@@ -93,6 +94,7 @@ pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use keys::{
     DeletedChannel, KeyAnswer, KeyProblems, KeyRequest, KeyStatus, MasterKeyUse, PlainChannel, PlainRange,
 };
+pub use login::LoginProof;
 pub use mirror_jobs::{
     JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, TailDestination,
 };
@@ -142,6 +144,8 @@ pub use usage::{
 
 /// The QUIC code with which a node closes a connection because it no longer accepts the client's certificate.
 pub const CLOSE_CODE_CERTIFICATE: u32 = 5;
+/// The code with which a node closes a connection whose password or token is wrong. The text beside it is the error.
+pub const CLOSE_CODE_LOGIN: u32 = 7;
 
 /// Oldest protocol version that this build speaks. Releases 0.1 and 0.2 speak only version 1.
 pub const VERSION_LOWEST: u16 = 2;

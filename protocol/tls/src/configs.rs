@@ -12,11 +12,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ResolvesServerCert;
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
+use tidelog_wire::ids::ClusterId;
 
+use crate::authority::cluster_of_authorities;
 use crate::packets::receive_large;
 use crate::reset::{RandomIds, ResetKey};
 use crate::resolver::Pair;
-use crate::{Credentials, Result, TlsError, verify};
+use crate::verify::Trust;
+use crate::{Authorities, Credentials, Holder, PemFile, Result, TlsError, verify};
 
 /// Protocol on a connection. Both ends must choose the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,13 +68,14 @@ pub(crate) fn pair(
     Ok(Pair { cert, key, certified: Arc::new(certified) })
 }
 
-/// Configuration of the accepting end. Clients must present a certificate of the same cluster.
+/// Configuration of the accepting end. A certificate must be of the same cluster. Only a client of
+/// [`Protocol::Native`] may present none, and the caller must then demand a login.
 ///
 /// # Errors
 /// [`TlsError::Mismatch`] if the credentials cannot be used.
 pub fn server_config(credentials: &Credentials, protocol: Protocol) -> Result<quinn::ServerConfig> {
     let provider = provider();
-    let clients = verify::clients(credentials);
+    let clients = verify::clients(credentials, protocol == Protocol::Native);
     let resolver: Arc<dyn ResolvesServerCert> = credentials.resolver.clone();
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
@@ -103,6 +107,31 @@ pub fn client_config(credentials: &Credentials, protocol: Protocol) -> Result<qu
     tls.alpn_protocols = vec![protocol.alpn().as_bytes().to_vec()];
     let quic = QuicClientConfig::try_from(tls).map_err(|error| credentials.unusable(&error.to_string()))?;
     Ok(quinn::ClientConfig::new(Arc::new(quic)))
+}
+
+/// Configuration of a native client without a certificate, and the cluster of the authorities in `ca`.
+///
+/// The handshake accepts each node of that cluster. [`crate::peer_holder`] then says which one has answered, and
+/// [`crate::expect_node`] rejects the others.
+///
+/// # Errors
+/// [`TlsError`] with the path of the file.
+pub fn login_config(ca: &PemFile<'_>) -> Result<(quinn::ClientConfig, ClusterId)> {
+    let unusable = |found: String| TlsError::Certificate { path: ca.path.to_path_buf(), found };
+    let cluster = cluster_of_authorities(ca)?;
+    let checker = Holder::Client("without a certificate".to_owned());
+    let trust = Trust::new(Authorities::parse(ca)?, cluster, checker).map_err(unusable)?;
+
+    let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(|error| unusable(error.to_string()))?
+        .dangerous() // The verifier is the library's own, with the name of the node that answers.
+        .with_custom_certificate_verifier(verify::any_node(trust))
+        .with_no_client_auth();
+    tls.resumption = Resumption::disabled();
+    tls.alpn_protocols = vec![Protocol::Native.alpn().as_bytes().to_vec()];
+    let quic = QuicClientConfig::try_from(tls).map_err(|error| unusable(error.to_string()))?;
+    Ok((quinn::ClientConfig::new(Arc::new(quic)), cluster))
 }
 
 /// Configuration of the QUIC endpoint of a client that accepts no connections.

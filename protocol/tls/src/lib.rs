@@ -8,7 +8,8 @@
 //!
 //! Both ends of every connection present their certificate (mutual TLS 1.3). The connecting end
 //! expects the name of one node. So it detects an address of the wrong node or cluster before it
-//! sends any data. Certificates contain no addresses, so nodes can move.
+//! sends any data. Certificates contain no addresses, so nodes can move. The one exception is a native client that
+//! logs in with a password or a token ([`login_config`]).
 //!
 //! Certificates do not expire by default, so that a wrong clock cannot stop a cluster.
 //! [`Authority::expiring`] issues certificates that do, and [`Credentials::renew`] replaces them
@@ -48,7 +49,9 @@ mod tests;
 mod verify;
 
 pub use authority::{Authority, PemPair};
-pub use configs::{Protocol, client_config, client_endpoint_config, endpoint_config, server_config};
+pub use configs::{
+    Protocol, client_config, client_endpoint_config, endpoint_config, login_config, server_config,
+};
 pub use credentials::authorities::Authorities;
 pub use credentials::{CertificateFacts, Credentials, PemFile};
 pub use error::{Result, TlsError};

@@ -26,16 +26,26 @@ use crate::configs::provider;
 use crate::credentials::authorities::Authorities;
 use crate::credentials::names_of;
 use crate::error::{ForeignCluster, OutOfDate, UnknownAuthority, Validity};
-use crate::{Credentials, Holder};
+use crate::{Credentials, Holder, node_name};
 
 /// Checks both ends with the current authorities.
 #[derive(Debug)]
-struct Verifier(watch::Receiver<Arc<Trust>>);
+struct Verifier {
+    trust: watch::Receiver<Arc<Trust>>,
+    /// Whether the client may come without a certificate. As a client, it does not know the id of the node then.
+    allows_login: bool,
+}
 
 impl Verifier {
     fn now(&self) -> Arc<Trust> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.trust.borrow())
     }
+}
+
+/// The name of the node that holds this certificate. Nothing of it is verified.
+fn claimed_node_name(cert: &CertificateDer<'_>, cluster: ClusterId) -> Option<ServerName<'static>> {
+    let (Holder::Node(node), _) = names_of(cert)? else { return None };
+    ServerName::try_from(node_name(node, cluster)).ok()
 }
 
 /// The authorities that a process trusts, and the library's checks for them.
@@ -101,11 +111,17 @@ impl Trust {
 }
 
 pub(crate) fn servers(credentials: &Credentials) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Verifier(credentials.trust.subscribe()))
+    Arc::new(Verifier { trust: credentials.trust.subscribe(), allows_login: false })
 }
 
-pub(crate) fn clients(credentials: &Credentials) -> Arc<dyn ClientCertVerifier> {
-    Arc::new(Verifier(credentials.trust.subscribe()))
+/// Accepts each node of the cluster, whatever name the connection asks for.
+pub(crate) fn any_node(trust: Trust) -> Arc<dyn ServerCertVerifier> {
+    let (_, trust) = watch::channel(Arc::new(trust));
+    Arc::new(Verifier { trust, allows_login: true })
+}
+
+pub(crate) fn clients(credentials: &Credentials, allows_login: bool) -> Arc<dyn ClientCertVerifier> {
+    Arc::new(Verifier { trust: credentials.trust.subscribe(), allows_login })
 }
 
 impl ServerCertVerifier for Verifier {
@@ -118,6 +134,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let trust = self.now();
+        let claimed = claimed_node_name(end_entity, trust.cluster).filter(|_| self.allows_login);
+        let server_name = claimed.as_ref().unwrap_or(server_name);
         let verified =
             trust.servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         verified.map_err(|refusal| trust.explain(refusal, end_entity))
@@ -147,6 +165,10 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.allows_login
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // If this list named our authority, a peer of another cluster would present no certificate,
         // and the error could not name that cluster.

@@ -136,7 +136,7 @@ impl Checked {
                 continue;
             }
             self.violations.extend(checker.finish().iter().map(|finding| named(&finding.to_string())));
-            chains.insert(*node, client.chain_at(*node, kept.log, end).await?);
+            chains.insert(*node, client.admin().chain_at(*node, kept.log, end).await?);
         }
         if chains.values().collect::<BTreeSet<_>>().len() > 1 {
             self.violations.push(format!("log {}: chains differ at offset {end}: {chains:?}", kept.log));

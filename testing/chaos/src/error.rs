@@ -37,6 +37,8 @@ pub(crate) enum ChaosError {
     Proxy(io::Error),
     #[error("`cc` cannot compile the library for wrong clocks: {0}; install a C compiler")]
     Compiler(io::Error),
+    #[error("the standard input has no valid command: {0}")]
+    Commands(io::Error),
 }
 
 impl From<CliError> for ChaosError {
@@ -67,6 +69,7 @@ impl ChaosError {
             | Self::Tls(_)
             | Self::Mount(_)
             | Self::Compiler(_)
+            | Self::Commands(_)
             | Self::Proxy(_) => false,
         }
     }

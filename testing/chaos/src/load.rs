@@ -145,7 +145,7 @@ impl Load {
 /// Creates a channel. Succeeds if it exists, because an earlier answer may have been lost.
 async fn create(client: &Client, name: &str, partitions: u32) -> Result<(), ClientError> {
     let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
-    let Err(error) = client.create_channel(new).await else { return Ok(()) };
+    let Err(error) = client.admin().create_channel(new).await else { return Ok(()) };
     if client.channel(name).await.is_ok() { Ok(()) } else { Err(error) }
 }
 
@@ -206,7 +206,7 @@ impl Shared {
     async fn delete(&self, generation: Generation) {
         self.ledger().deleted(generation);
         while !self.is_stopping() {
-            let deleted = self.client.delete_channel(RECREATED, Some(generation)).await;
+            let deleted = self.client.admin().delete_channel(RECREATED, Some(generation)).await;
             let over = match deleted {
                 Ok(_) => true,
                 Err(_) => match self.client.channel(RECREATED).await {
@@ -251,7 +251,8 @@ impl Shared {
                 }
             }
             drop(under_way);
-            producer.close().await;
+            // The ledger gets the outcome of each record.
+            drop(producer.close().await);
         };
         tokio::join!(sending, self.take_outcomes(generation, outcomes, &failed));
     }
@@ -263,7 +264,7 @@ impl Shared {
         failed: &AtomicBool,
     ) {
         while let Some((written, delivery)) = outcomes.recv().await {
-            let outcome = delivery.delivered().await;
+            let outcome = delivery.await;
             self.ledger().delivered(written, generation, &outcome);
             match outcome {
                 Ok(delivered) => {

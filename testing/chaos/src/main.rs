@@ -16,12 +16,14 @@
 //! - [`check`] reads all replicas, the [checker](tidelog_tools::checker) finds the violations, and
 //!   [`report`] prints them.
 //! - [`disaster`] is a test of its own: it loses whole clusters, and restores them from the archive.
+//! - [`counter`] is a writer for the check `linearizability`.
 //!
 //! Exit codes: 0 no violation, and within the limits; 1 a violation, an omitted kind of fault, or a limit
 //! exceeded; 2 wrong usage; 3 this machine cannot run the test.
 
 mod check;
 mod cluster;
+mod counter;
 mod disaster;
 mod disk;
 mod error;
@@ -81,6 +83,8 @@ struct Arguments {
 enum Task {
     /// Lose all nodes after a random history, restore the cluster from its archive, and check it.
     Disaster(disaster::Options),
+    /// Read and raise a counter in a running cluster, by the commands on the standard input.
+    Counter(counter::Options),
     /// Measure how a follower catches up after a long time offline: the fetched and the missing
     /// bytes, and the memory of all nodes.
     CatchUp {
@@ -120,18 +124,18 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
     let seed = arguments.plan.seed.unwrap_or_else(|| fastrand::u32(..).into());
     let beside = std::env::current_exe()?.with_file_name("tidelogd");
     let server = std::path::absolute(arguments.tidelogd.as_ref().unwrap_or(&beside))?;
-    let (name, is_disaster) = match &arguments.task {
-        Some(Task::Disaster(_)) => ("run".to_owned(), true),
+    let (name, is_quiet) = match &arguments.task {
+        Some(Task::Disaster(_) | Task::Counter(_)) => ("run".to_owned(), true),
         Some(Task::CatchUp { .. } | Task::AfterKill { .. }) | None => (format!("seed-{seed}"), false),
     };
     let dir = std::path::absolute(&arguments.dir)?.join(format!("{name}-{}", std::process::id()));
-    if !is_disaster {
+    if !is_quiet {
         eprintln!("seed {seed}, below {}", dir.display());
     }
     let place = RunFlags { seed, server, dir };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let progress =
-        if arguments.json || is_disaster { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+        if arguments.json || is_quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
     progress.enable_steady_tick(Duration::from_millis(200));
     let outcome: Result<_, Box<dyn std::error::Error>> = runtime.block_on(async {
         tokio::select! {
@@ -141,7 +145,7 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
     });
     progress.finish_and_clear();
     let (text, is_good) = outcome?;
-    if is_good {
+    if is_good && place.dir.exists() {
         remove_folder(&place.dir)?;
     }
     Ok((text, is_good))
@@ -162,6 +166,7 @@ async fn execute(
             let summary = disaster::run(options, place).await?;
             Ok((shown(&summary, json, summary.text()), summary.is_good()))
         }
+        Some(Task::Counter(options)) => counter::serve(options).await.map(|()| (String::new(), true)),
         Some(Task::CatchUp { mib, channels }) => {
             let (report, is_good) = catch_up::run(place, mib << 20, *channels, progress).await?;
             Ok((shown(&report, json, report.to_string()), is_good))

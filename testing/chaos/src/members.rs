@@ -97,7 +97,7 @@ impl TestCluster {
 
     /// Drains a node, ends its membership and its process, and removes its data directory.
     async fn leave(&mut self, node: u64) -> Result<()> {
-        self.client.drain_node(NodeId(node), false).await?;
+        self.client.admin().drain_node(NodeId(node), false).await?;
         let gone = |info: &ClusterInfo| state(info, node) == Some(NodeState::Removed);
         self.settled(&format!("after node {node} was drained"), gone).await?;
         self.nodes.retain(|member| *member != node);
@@ -110,7 +110,7 @@ impl TestCluster {
     async fn settled(&self, when: &str, holds: impl Fn(&ClusterInfo) -> bool) -> Result<ClusterInfo> {
         let what = format!("every group has its members {when}");
         wait::until(&what, SETTLE, LOOK_EVERY, async || {
-            let info = self.client.cluster().await.map_err(|error| error.to_string())?;
+            let info = self.client.admin().cluster().await.map_err(|error| error.to_string())?;
             let is_settled =
                 info.current && holds(&info) && info.groups.iter().all(|group| group.is_settled());
             if is_settled { Ok(info) } else { Err(unsettled(&info)) }

@@ -47,7 +47,7 @@ async fn start(place: &RunFlags, nodes: &[u64], flags: &[&str]) -> Result<Cluste
 /// Creates a channel with one partition.
 async fn create(client: &Client, name: &str) -> Result<LogId, ClientError> {
     let new = NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    let (generation, _) = client.create_channel(new).await?;
+    let (generation, _) = client.admin().create_channel(new).await?;
     Ok(LogId { generation, partition: Partition(0) })
 }
 
@@ -67,12 +67,12 @@ async fn fill(client: &Client, channel: &str, bytes: u64, seed: u64) -> Result<O
             under_way.push(producer.send(NewRecord::value(noise)).await?);
         }
         for delivery in under_way {
-            let delivered = delivery.delivered().await?;
+            let delivered = delivery.await?;
             end = end.max(Offset(delivered.offset.get().saturating_add(1)));
         }
         left = left.saturating_sub(round);
     }
-    producer.close().await;
+    producer.close().await?;
     Ok(end)
 }
 

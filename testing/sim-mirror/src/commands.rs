@@ -42,7 +42,7 @@ impl Connections {
         );
         let result = leader.run(move |_| async move {
             let (channel, partition) = (ChannelRef::Name(place.0), place.1.cast_signed());
-            let batch = PartitionBatch { channel, partition, records, refusal: None };
+            let batch = PartitionBatch::new(channel, partition, records);
             let transaction = id.map(|id| InTransaction { id, protocol: Protocol::New });
             pipeline.produce(transaction, vec![batch], Duration::MAX).await.await.pop()?.result
         });

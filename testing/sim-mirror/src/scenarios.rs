@@ -1,5 +1,6 @@
 //! Scenarios with two clusters, step by step: for cases that a random run reaches too rarely, and for the bugs that it has found.
 
+mod conditions;
 mod cutover;
 mod found;
 mod jobs;

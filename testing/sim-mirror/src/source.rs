@@ -177,7 +177,7 @@ impl Connection {
 
     async fn exchange(&self, version: i16, request: Request) -> Option<Response> {
         let (api, cluster, listener) = (request.api(), &self.listener.cluster, Arc::clone(&self.listener));
-        let frame = without_size(kafka::encode_request(version, 0, None, &request));
+        let frame = without_size(kafka::encode_request(version, 0, Some(kafka::MIRROR_CLIENT_ID), &request));
         let request = kafka::decode_request(frame).ok().filter(|_| self.is_open())?;
         let response = self
             .server

@@ -84,7 +84,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         DeleteUnusedJobs => Test("testing/sim/tests/nodes/queues.rs"),
         ForgetFetch | KeepCancelledFetch => Test("testing/sim/tests/nodes/staging.rs"),
         SnapshotSkipsSplit | BlankVoterAbstains => Test("testing/sim/tests/nodes/missed_splits.rs"),
-        AckOtherRecords => Search(None),
+        AckOtherRecords | ConditionAtProposal | ConditionBeforeDuplicate => Search(None),
         RetryHashesCiphertext => Test("testing/sim/tests/nodes/encrypted_records.rs"),
         FinishOnlyInParent => Test("testing/sim/tests/nodes/splits.rs"),
         RepairOverReferences => Test("testing/sim/tests/nodes/write_once.rs"),

@@ -43,6 +43,9 @@ struct Arguments {
     /// Simulate only the seeds of the range that encrypt.
     #[arg(long, conflicts_with_all = ["seed", "defects"])]
     encrypted: bool,
+    /// Simulate only the seeds of the range that have conditional appends.
+    #[arg(long, conflicts_with_all = ["seed", "defects"])]
+    conditions: bool,
     /// Print all events of the seed.
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -119,6 +122,7 @@ fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
         has_focus(seed, arguments.focus)
             && (!arguments.splits || Settings::of(seed).scaling.has_splits())
             && (!arguments.audited || Settings::of(seed).audits)
+            && (!arguments.conditions || Settings::of(seed).has_conditions())
             && (!arguments.filters || Settings::of(seed).queues.has_filters())
             && (!arguments.encrypted || Settings::of(seed).encryption.is_used())
     };

@@ -17,6 +17,7 @@ const FEATURES: &[(Name, Seen)] = &[
     ("changed_settings", Seen::SettingChanged),
     ("cluster_settings", Seen::ClusterSettingChanged),
     ("compaction", Seen::CompactionBegun),
+    ("conditions", Seen::ConditionMet),
     ("consumer_groups", Seen::Committed),
     ("cursors", Seen::CursorSet),
     ("dead_letters", Seen::LetterWritten),

@@ -479,6 +479,12 @@ impl Settings {
         Chance::new(self.seed).fork(600).one_in(3)
     }
 
+    /// Half of the runs have conditional appends.
+    #[must_use]
+    pub fn has_conditions(&self) -> bool {
+        Chance::new(self.seed).fork(870).one_in(2)
+    }
+
     /// A quarter of the runs has a few transactions beside its other clients.
     fn with_transactions(mut self, mut chance: Chance) -> Self {
         if self.transactions.clients == 0 && chance.one_in(4) {
@@ -565,6 +571,7 @@ mod tests {
             let features = [
                 ("backups", settings.backups.count > 0),
                 ("changes", settings.kept.change_micros.is_some()),
+                ("conditions", settings.has_conditions()),
                 ("consumer groups", settings.members > 0),
                 ("defaults", !settings.kept.by_prefix.is_empty()),
                 ("delays", settings.queues.has_delays),

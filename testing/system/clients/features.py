@@ -18,6 +18,7 @@ class Feature(enum.StrEnum):
     RENEW = "renewal of locks"
     REPEATED_HEADERS = "repeated header names"
     REPEATED_TRANSACTIONS = "second transaction of a producer"
+    SEQUENCE_AFTER_CONFLICT = "idempotent producer that goes on after a conflict"
     SETTINGS = "settings of topics"
     STABLE_OFFSETS = "wait for stable offsets"
     TRANSACTION_OFFSETS = "offsets in transactions"
@@ -39,8 +40,8 @@ CLIENTS = [
     Client("confluent-kafka", install.python, "confluent.py"),
     # The coordinator assigns the partitions of its groups.
     Client("kip-848", install.python, "confluent.py", "group.protocol=consumer"),
-    Client("kafka-python", install.python, "kafka_python.py"),
-    Client("aiokafka", install.python, "aio.py", lacks=[F.STABLE_OFFSETS]),
+    Client("kafka-python", install.python, "kafka_python.py", lacks=[F.SEQUENCE_AFTER_CONFLICT]),
+    Client("aiokafka", install.python, "aio.py", lacks=[F.SEQUENCE_AFTER_CONFLICT, F.STABLE_OFFSETS]),
     Client("kafkajs", install.node, "kafkajs.mjs", lacks=[F.HEADER_ORDER, F.STABLE_OFFSETS]),
     Client("platformatic", install.node, "platformatic.mjs", lacks=[F.STABLE_OFFSETS]),
     Client("rskafka", install.rust, "rskafka", lacks=RSKAFKA_LACKS),

@@ -16,6 +16,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -31,8 +32,10 @@ import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.clients.producer.RecordMetadata;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.errors.OffsetOutOfRangeException;
 import org.apache.kafka.common.header.Header;
 import org.apache.kafka.common.header.internals.RecordHeaders;
 import org.apache.kafka.common.serialization.StringDeserializer;
@@ -55,6 +58,8 @@ public final class ApacheClient {
     private final Admin admin;
     private Member member;
     private Stream stream;
+    /** The producer of {@code append}. */
+    private KafkaProducer<String, String> appender;
     private KafkaProducer<String, String> transactional;
     /** The consumer of committed records. */
     private KafkaConsumer<String, String> subscriber;
@@ -127,6 +132,8 @@ public final class ApacheClient {
         String topic = request.path("topic").asText();
         return switch (request.get("do").asText()) {
             case "send" -> send(topic, request);
+            case "new_producer" -> newProducer(request.get("idempotent").asBoolean());
+            case "append" -> append(topic, request.get("records"));
             case "read" -> read(new TopicPartition(topic, request.get("partition").asInt()));
             case "join" -> join(topic, request);
             case "poll" -> member.take();
@@ -160,21 +167,44 @@ public final class ApacheClient {
                         with(Map.of("compression.type", codec)),
                         new StringSerializer(),
                         new StringSerializer()));
-        List<Future<?>> sent = new ArrayList<>();
-        for (JsonNode record : request.get("records")) {
+        for (Future<?> one : sendAll(producer, topic, request.get("partition").asInt(), request.get("records"))) {
+            one.get();
+        }
+        return null;
+    }
+
+    private static List<Future<RecordMetadata>> sendAll(
+            KafkaProducer<String, String> producer, String topic, int partition, JsonNode records) {
+        List<Future<RecordMetadata>> sent = new ArrayList<>();
+        for (JsonNode record : records) {
             RecordHeaders headers = new RecordHeaders();
             for (JsonNode header : record.get(2)) {
                 headers.add(header.get(0).asText(), header.get(1).asText().getBytes(StandardCharsets.UTF_8));
             }
-            int partition = request.get("partition").asInt();
             String key = record.get(0).textValue();
             String value = record.get(1).textValue();
             sent.add(producer.send(new ProducerRecord<>(topic, partition, key, value, headers)));
         }
-        for (Future<?> one : sent) {
-            one.get();
-        }
+        return sent;
+    }
+
+    private Object newProducer(boolean isIdempotent) {
+        Map<String, Object> settings = with(Map.of("enable.idempotence", isIdempotent, "batch.size", 0));
+        appender = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
         return null;
+    }
+
+    private Object append(String topic, JsonNode records) throws InterruptedException {
+        List<Object> outcomes = new ArrayList<>();
+        for (Future<RecordMetadata> one : sendAll(appender, topic, 0, records)) {
+            try {
+                outcomes.add(Map.of("offset", one.get().offset()));
+            } catch (ExecutionException failure) {
+                boolean isConflict = failure.getCause() instanceof OffsetOutOfRangeException;
+                outcomes.add(Map.of(isConflict ? "conflict" : "error", failure.getCause().toString()));
+            }
+        }
+        return outcomes;
     }
 
     private Object stream(JsonNode request) {

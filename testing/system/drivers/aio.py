@@ -9,13 +9,22 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
-from aiokafka.errors import KafkaError
+from aiokafka.errors import KafkaError, OffsetOutOfRangeError
 from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, ZERO_KEY, decode, encode, fetch_token, login, serve
 
 
 class Tokens(AbstractTokenProvider):
     async def token(self):
         return await asyncio.to_thread(fetch_token, login())
+
+
+async def outcome(future):
+    try:
+        return {"offset": (await future).offset}
+    except OffsetOutOfRangeError as error:
+        return {"conflict": repr(error)}
+    except KafkaError as error:
+        return {"error": repr(error)}
 
 
 class Client:
@@ -33,7 +42,7 @@ class Client:
                 "sasl_oauth_token_provider": Tokens(),
             }
         self.producers = {}
-        self.consumer = self.producer = None
+        self.consumer = self.producer = self.appender = None
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
@@ -58,6 +67,18 @@ class Client:
             for key, value, headers in records
         ]
         await asyncio.wait_for(asyncio.gather(*sent), SECONDS_MAX)
+
+    async def _new_producer(self, idempotent):
+        self.appender = AIOKafkaProducer(**self.settings, acks="all", enable_idempotence=idempotent, max_batch_size=1)
+        await self.appender.start()
+
+    async def _append(self, topic, records):
+        def send(key, value, headers):
+            headers = [(name, encode(text)) for name, text in headers]
+            return self.appender.send(topic, encode(value), encode(key), partition=0, headers=headers)
+
+        sent = [await send(*record) for record in records]
+        return [await outcome(future) for future in sent]
 
     async def _read(self, topic, partition):
         place = TopicPartition(topic, partition)

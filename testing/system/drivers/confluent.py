@@ -29,6 +29,10 @@ def end_of(consumer, partition):
         time.sleep(POLL_MS / 1_000)
 
 
+def failure(error):
+    return {"conflict" if error.code() == KafkaError.OFFSET_OUT_OF_RANGE else "error": str(error)}
+
+
 class Stream(threading.Thread):
     """Sends the records of a plan again and again, each time with a new producer."""
 
@@ -89,7 +93,7 @@ class Client:
                 "sasl.oauthbearer.client.secret": self.servers.pop("sasl.password"),
             }
         self.producers = {}
-        self.member = self.consumer = self.producer = None
+        self.member = self.consumer = self.producer = self.appender = None
         # Its destructor ends all calls that are under way.
         self.admin = AdminClient(self.servers)
 
@@ -110,6 +114,23 @@ class Client:
             producer.poll(0)
         left = producer.flush(SEND_SECONDS_MAX)
         assert not failed and not left, (failed[:3], left)
+
+    def new_producer(self, idempotent):
+        self.appender = Producer(self.servers | {"enable.idempotence": idempotent, "batch.num.messages": 1})
+
+    def append(self, topic, records):
+        outcomes = {}
+
+        def report(error, record):
+            outcomes[decode(record.value())] = failure(error) if error else {"offset": record.offset()}
+
+        for key, value, headers in records:
+            try:
+                self.appender.produce(topic, value, key, 0, report, headers=[*map(tuple, headers)])
+            except KafkaException as error:
+                outcomes[value] = failure(error.args[0])
+        assert self.appender.flush(SECONDS_MAX) == 0, "some records have no report"
+        return [outcomes[value] for _, value, _ in records]
 
     def stream(self, topic, plan, pause_ms):
         settings = self.servers | {"enable.idempotence": True, "reconnect.backoff.max.ms": 500}

@@ -7,7 +7,7 @@ import threading
 
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
-from kafka.errors import KafkaConnectionError
+from kafka.errors import KafkaConnectionError, KafkaError, OffsetOutOfRangeError
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from kafka.structs import OffsetAndMetadata
 from serve import (
@@ -80,6 +80,15 @@ class Tokens(AbstractTokenProvider):
         return fetch_token(login())
 
 
+def outcome(future):
+    try:
+        return {"offset": future.get(timeout=SECONDS_MAX).offset}
+    except OffsetOutOfRangeError as error:
+        return {"conflict": repr(error)}
+    except KafkaError as error:
+        return {"error": repr(error)}
+
+
 class Client:
     def __init__(self, servers, login):
         self.settings = {"bootstrap_servers": servers.split(",")}
@@ -93,7 +102,7 @@ class Client:
                 "sasl_oauth_token_provider": Tokens(),
             }
         self.producers = {}
-        self.member = self.consumer = self.producer = None
+        self.member = self.consumer = self.producer = self.appender = None
 
     def send(self, topic, partition, codec, records):
         if codec not in self.producers:
@@ -112,6 +121,17 @@ class Client:
         ]
         for future in sent:
             future.get(timeout=SECONDS_MAX)
+
+    def new_producer(self, idempotent):
+        self.appender = KafkaProducer(**self.settings, acks="all", enable_idempotence=idempotent, batch_size=0)
+
+    def append(self, topic, records):
+        def send(key, value, headers):
+            headers = [(name, encode(text)) for name, text in headers]
+            return self.appender.send(topic, encode(value), encode(key), headers, partition=0)
+
+        sent = [send(*record) for record in records]
+        return [outcome(future) for future in sent]
 
     def read(self, topic, partition):
         place = TopicPartition(topic, partition)

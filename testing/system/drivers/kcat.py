@@ -58,6 +58,23 @@ class Client:
             settings = ["-X", "enable.idempotence=true", "-z", codec, "-Z", "-K", "\t"]
             self.run("-P", "-t", topic, "-p", str(partition), *settings, *options, text="".join(lines))
 
+    def new_producer(self, idempotent):
+        self.idempotence = f"enable.idempotence={json.dumps(idempotent)}"
+
+    def append(self, topic, records):
+        """All records of a run have the same headers. So each record gets a run, and with it a new producer."""
+        return [self.append_one(topic, value, headers) for _, value, headers in records]
+
+    def append_one(self, topic, value, headers):
+        options = [option for name, text in headers for option in ("-H", f"{name}={text}")]
+        line = ["kcat", "-P", "-vv", "-b", self.servers, "-t", topic, "-p", "0", "-X", self.idempotence, *options]
+        done = subprocess.run(line, input=value, capture_output=True, text=True, timeout=SECONDS_MAX)
+        if done.returncode == 0:
+            return {"offset": int(re.search(r"delivered to partition 0 \(offset (\d+)\)", done.stderr)[1])}
+        # A script has only the text.
+        conflict = re.search("Delivery failed.*Offset out of range", done.stderr)
+        return {"conflict": conflict[0]} if conflict else {"error": done.stderr}
+
     def read(self, topic, partition):
         text = self.run("-C", "-t", topic, "-p", str(partition), "-o", "beginning", "-e", "-J")
         records = []

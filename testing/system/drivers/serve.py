@@ -17,6 +17,15 @@ A driver for another language implements the same commands:
 | `delete` | topic | |
 | `check` | | after the client has connected, or after a few seconds with an error |
 
+For `test_conditions.py`, each of these drivers also has a producer that gives each record a batch of its own:
+
+| command | arguments | result |
+|---|---|---|
+| `new_producer` | idempotent | replaces that producer |
+| `append` | topic, records | sends all to partition 0, and then waits. For each it returns `{"offset": N}`, `{"conflict": TEXT}` or `{"error": TEXT}` |
+
+A driver recognizes a conflict as an application would: by the type or code of the error, and not by its text.
+
 The drivers of clients with transactions have these commands, for `history.py`:
 
 | command | arguments | result |

@@ -139,14 +139,19 @@ def go_compiler():
     return conda("go-compiler", "go-nocgo={}.{}".format(*GO)) / "go"
 
 
-def go(client, module="go"):
-    """The driver for a client of Go, with the versions in the file `module`.mod."""
+def go_program(name, source, module="go"):
+    """Builds the folder `source`, with the versions in its file `module`.mod. Returns the program."""
 
     def install(folder):
-        line = [go_compiler(), "build", f"-modfile={module}.mod", "-buildvcs=false", "-o", folder / "driver"]
-        run(*line, cwd=DRIVERS / "go", env=os.environ | {"CGO_ENABLED": "0"})
+        line = [go_compiler(), "build", f"-modfile={module}.mod", "-buildvcs=false", "-o", folder / name]
+        run(*line, cwd=source, env=os.environ | {"CGO_ENABLED": "0"})
 
-    return [installed(f"{module}-driver", contents(DRIVERS / "go", "*"), install) / "driver", f"-client={client}"]
+    return installed(f"{module}-{name}", contents(source, "*"), install) / name
+
+
+def go(client, module="go"):
+    """The driver for a client of Go."""
+    return [go_program("driver", DRIVERS / "go", module), f"-client={client}"]
 
 
 @functools.cache

@@ -2,7 +2,9 @@
 
 import functools
 import json
+import os
 import time
+import tomllib
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -88,6 +90,22 @@ def test_the_doctor_warns_of_a_rule_for_every_user(node):
     for rule, warns in [("user:sso.*", False), ("user:*", True)]:
         node.run("acl", "add", rule, "read", "channel:news")
         assert any("covers every token" in note for note in node.report("doctor")["notes"]) == warns
+
+
+def test_the_rust_client_logs_in_with_the_token_in_a_file(node, programs):
+    node.create("accounts")
+    node.run("acl", "add", "role:programs", "all", "channel:accounts")
+    profile = tomllib.loads(node.profile.read_text())
+    token_file = node.folder / "rust-token.txt"
+    url = f"tidelog://{profile['nodes'][0]['native']}?ca={node.profile.parent / profile['ca']}&token_file={token_file}"
+
+    def deposit(token):
+        token_file.write_text(token + "\n")
+        return attempt(programs / "accounts", "ada", 5, env=os.environ | {"TIDELOG_URL": url})
+
+    assert deposit(KEY.token()).stdout == "accepted: ada has 5\n"
+    assert "UnknownChannel" in deposit(KEY.token(groups=[])).stderr
+    assert "expired" in deposit(KEY.token(-61)).stderr
 
 
 def serve_keys(cluster, key):

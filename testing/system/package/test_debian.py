@@ -1,6 +1,7 @@
 """The files of the Debian package: what its installation adds, and what a purge keeps."""
 
 import json
+import platform
 import re
 
 import pytest
@@ -11,6 +12,8 @@ from system.package.conftest import CLIENT, CONFIG, SINGLE_NODE
 pytestmark = pytest.mark.story
 
 EXPOSURE_MAX = 2.5
+# The largest page of the kernels of each architecture.
+PAGE_BYTES_MAX = {"x86_64": 4 << 10, "aarch64": 64 << 10}
 FILES = [
     "man/man1/tidelog.1.gz",
     "man/man1/tidelog-channel-create.1.gz",
@@ -37,6 +40,12 @@ def test_it_installs_with_user_manual_pages_completions_and_sbom(machine, packag
         sbom = json.loads((root / f"usr/share/doc/tidelog/{name}.cdx.json").read_text())
         crates = {component["name"] for component in sbom["components"]}
         assert {"rustls", "raft"} <= crates and "proptest" not in crates, crates
+
+
+def test_the_allocator_accepts_the_largest_page_of_the_architecture(machine):
+    """jemalloc fixes its page size when it compiles, and aborts on a kernel with larger pages."""
+    statistics = machine.run("env", "_RJEM_MALLOC_CONF=stats_print:true", "tidelogd", "--version")
+    assert f"Page size: {PAGE_BYTES_MAX[platform.machine()]}" in statistics.splitlines()
 
 
 def test_the_unit_is_valid_and_has_a_low_exposure(machine):

@@ -5,12 +5,15 @@ import json
 
 import pytest
 
+from system.harness import install
 from system.harness.image import build_image
-from system.harness.lab import Lab
+from system.harness.lab import TOOLS, Lab
 from system.harness.processes import run, until
 
 pytestmark = pytest.mark.story
 
+# The only one of these tools that the test needs. So a release does not depend on builds of Kubernetes for arm64.
+[COMPOSE] = (tool for tool in TOOLS.split() if tool.startswith("docker-compose="))
 DEVELOPMENT = "--env=TIDELOG_DEVELOPMENT=true"
 PORTS = ["--publish=127.0.0.1:9092:9092", "--publish=127.0.0.1:7403:7403"]
 # An application beside the node. It has the programs of the machine.
@@ -24,7 +27,9 @@ APPLICATION = {
 @pytest.fixture(scope="module")
 def machine(new_sandbox, packages):
     with new_sandbox() as sandbox:
-        lab = Lab(sandbox, has_tools=True)
+        tools = install.conda("compose", COMPOSE).parent
+        lab = Lab(sandbox)
+        lab.tools = tools
         [archive] = packages.glob("*.tar.gz")
         (lab.share / "tidelog").mkdir()
         # As for a user who is not root, the files get the modes of the umask.

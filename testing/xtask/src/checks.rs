@@ -38,6 +38,7 @@ fn gate() -> Vec<Step> {
         Step::task("tokens").at(System, Second).needs(PYTHON),
         Step::new("cut-over", "mirror --quick").at(System, Second).needs(PYTHON),
         Step::new("keys", "encryption --quick").at(System, Second).needs(PYTHON),
+        Step::task("accounts").at(System, Second).needs(PYTHON),
         Step::task("simulation").at(System, Idle),
         Step::task("mirror-simulation").at(System, Idle),
     ]
@@ -72,6 +73,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("kafka-rolling-restart").needs(PYTHON),
         Step::new("kafka-differences", format!("kafka-differences --seed {seed}")).needs(JAVA),
         Step::task("kafka-suite").needs(&[debian::PYTHON, debian::NPM]).needs(debian::LIBRDKAFKA_BUILD),
+        Step::new("linearizability", format!("linearizability --seed {seed}")).needs(PYTHON),
         Step::task("mirror").needs(JAVA).needs(&[debian::NPM]),
         Step::task("faults").needs(debian::MACHINES).needs(&[
             debian::PROMETHEUS,
@@ -100,6 +102,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("transaction-speed").needs(PYTHON),
         Step::new("http-retries", format!("http-retries --seed {seed}")).needs(PYTHON),
         Step::task("http-speed").needs(PYTHON),
+        Step::task("dev-speed").needs(JAVA),
         Step::task("search-speed").needs(&[debian::PYTHON, debian::KCAT]),
         Step::task("encryption-speed").needs(&[debian::PYTHON, debian::KCAT]),
         Step::task("mirror-speed").needs(PYTHON),
@@ -113,6 +116,13 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("catch-up"),
         Step::task("after-kill"),
         Step::new("packages", "package").then("package-check").needs(debian::MACHINES).needs(&[debian::DPKG]),
+        Step::task("publishing").needs(PYTHON).needs(&[
+            debian::BUILDAH,
+            debian::REGISTRY,
+            debian::CURL,
+            debian::IP,
+        ]),
+        Step::task("arm64").needs(debian::ARM64),
     ]
 }
 
@@ -188,7 +198,7 @@ mod tests {
     /// So nobody can add a test that no command runs.
     #[test]
     fn each_task_that_checks_something_is_in_a_list() {
-        let others = ["advisories", "demo", "release-sample", "verify"];
+        let others = ["advisories", "demo", "publish", "release-sample", "release-tag", "verify"];
         let steps = gate().into_iter().chain(long(NonZeroU32::MIN)).collect::<Vec<_>>();
         let commands = steps.iter().flat_map(|step| &step.commands).map(String::as_str);
         let listed: BTreeSet<_> = commands.chain(others).filter_map(|line| line.split(' ').next()).collect();

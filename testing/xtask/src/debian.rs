@@ -15,6 +15,7 @@ pub(crate) struct Package {
     probe: &'static str,
 }
 
+pub(crate) const BUILDAH: Package = package("buildah", "command -v buildah");
 pub(crate) const CHROMIUM: Package = package("chromium", "command -v chromium || command -v google-chrome");
 pub(crate) const DPKG: Package = package("dpkg-dev", "command -v dpkg-shlibdeps");
 pub(crate) const FAKETIME: Package = package("faketime", "command -v faketime");
@@ -31,6 +32,7 @@ pub(crate) const OPENSSL: Package = package("openssl", "command -v openssl");
 pub(crate) const PERF: Package = package("linux-perf", "command -v perf");
 pub(crate) const PROMETHEUS: Package = package("prometheus", "command -v prometheus && command -v promtool");
 pub(crate) const PYTHON: Package = package("python3-venv", "python3 -c 'import ensurepip'");
+pub(crate) const REGISTRY: Package = package("docker-registry", "command -v docker-registry");
 pub(crate) const SSH: Package = package("openssh-client", "command -v ssh && command -v ssh-keygen");
 pub(crate) const VALGRIND: Package = package("valgrind", "command -v valgrind && command -v vgdb");
 
@@ -56,6 +58,16 @@ pub(crate) const FILE_SYSTEMS: &[Package] = &[
 
 /// What boots machines with systemd, Docker and Kubernetes in namespaces.
 pub(crate) const MACHINES: &[Package] = &[PYTHON, IP, package("debootstrap", "command -v debootstrap")];
+
+/// What compiles, links and runs programs for arm64 on another architecture.
+pub(crate) const ARM64: &[Package] = &[
+    package("gcc-aarch64-linux-gnu", "command -v aarch64-linux-gnu-gcc"),
+    package("libc6-dev-arm64-cross", "test -e /usr/aarch64-linux-gnu/include/stdio.h"),
+    package("qemu-user", "command -v qemu-aarch64"),
+];
+
+/// What publishes a release and its image.
+pub(crate) const PUBLISHERS: &[Package] = &[PYTHON, BUILDAH, package("gh", "command -v gh")];
 
 const fn package(name: &'static str, probe: &'static str) -> Package {
     Package { name, probe }

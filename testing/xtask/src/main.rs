@@ -7,12 +7,14 @@
 //! This program compiles before anything else can, so it has few and small dependencies. No crate of the
 //! product depends on it.
 
+mod arm64;
 mod checks;
 mod debian;
 mod fuzzing;
 mod gate;
 mod programs;
 mod queue;
+mod release;
 mod steps;
 mod supervisor;
 mod system;
@@ -79,7 +81,13 @@ const TASKS: &[(&str, &str)] = &[
         "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/testing/disaster.md",
     ),
     ("package [--programs DIR]", "make the tar file, the Debian package and the SBOM in TARGET/packages"),
-    ("crates", "pack the embeddable crates, and compile each from its archive"),
+    ("release-tag TAG", "check that TAG names the version of the crates"),
+    (
+        "publish TAG|--dry-run [--install]",
+        "make a release and its image from the packages in TARGET/downloads",
+    ),
+    ("arm64 [ARGS]", "cross-compile the programs of the demo for arm64, and run the demo under qemu-user"),
+    ("crates", "pack the public crates, and compile each from its archive"),
     ("examples", "copy the examples of the server out of the workspace, and compile them there"),
     (
         "slow-readers [--programs DIR]",
@@ -143,6 +151,13 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
             reject_remaining(options)?;
             steps::package(workspace, programs)
         }
+        "release-tag" => {
+            let tag: String = options.free_from_str()?;
+            reject_remaining(options)?;
+            release::check_tag(&tag)
+        }
+        "publish" => release::publish(workspace, options),
+        "arm64" => arm64::run(workspace, &options.finish()),
         "slow-readers" => {
             let programs = programs_option(&mut options)?;
             reject_remaining(options)?;

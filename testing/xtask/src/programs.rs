@@ -42,6 +42,8 @@ pub(crate) enum Failure {
     Read { path: PathBuf, source: io::Error },
     /// A file or folder could not be written.
     Write { path: PathBuf, source: io::Error },
+    /// A tag does not name the version of the crates. Nothing was published.
+    Tag { found: String, expected: &'static str },
     /// The named fuzz target does not exist.
     NoTarget { known: String },
     /// A fuzz target reported success without executing an input.
@@ -80,6 +82,9 @@ impl fmt::Display for Failure {
             }
             Self::Read { path, source } => write!(out, "cannot read {}: {source}", path.display()),
             Self::Write { path, source } => write!(out, "cannot write {}: {source}", path.display()),
+            Self::Tag { found, expected } => {
+                write!(out, "the tag is `{found}`, and Cargo.toml needs `{expected}`; correct one of them")
+            }
             Self::NoTarget { known } => write!(out, "unknown fuzz target; the targets are {known}"),
             Self::NothingExecuted => write!(out, "no input was executed; see the messages above"),
             Self::Findings { count } => write!(out, "{count} findings; see the list above"),

@@ -29,8 +29,8 @@ const PACKAGERS: [Tool; 2] =
     [Tool { program: "cargo-deb", version: "3.8.0" }, Tool { program: "cargo-cyclonedx", version: "0.5.10" }];
 /// The folder of the packages, below the target directory.
 pub(crate) const PACKAGES: &str = "packages";
-/// The crates that users put into their programs, and those that these need.
-const EMBEDDABLE: [&str; 6] =
+/// The crates that may go to crates.io: those that users put into their programs, and those that these need.
+const PUBLIC_CRATES: [&str; 6] =
     ["tidelog-derive", "tidelog-wire", "tidelog-messages", "tidelog-engine", "tidelog-tls", "tidelog-client"];
 /// The folders in `examples` that must compile outside of the workspace.
 const COPIED_EXAMPLES: [&str; 2] = ["key-value", "redis-streams"];
@@ -269,10 +269,18 @@ pub(crate) fn package(workspace: &Workspace, programs: Option<PathBuf>) -> Resul
     workspace.run(&script.arguments([programs, workspace.folder(Path::new(PACKAGES))?]).arguments(tools))
 }
 
-/// Packs the embeddable crates as crates.io would get them, and compiles each from its archive.
+/// Packs the public crates as crates.io would get them, and compiles each from its archive.
+///
+/// Each run has a new target directory. Cargo unpacks a version only once for each of them, so a later run would compile
+/// a crate against old copies of the others.
 pub(crate) fn crates(workspace: &Workspace) -> Result<()> {
-    let packages = EMBEDDABLE.into_iter().flat_map(|name| ["--package", name]);
-    workspace.run(&cargo(["package", "--locked", "--allow-dirty"]).arguments(packages))
+    let mktemp = Program::new("mktemp").arguments(["--directory", "-p"]).arguments([&workspace.target]);
+    let target = PathBuf::from(workspace.read(&mktemp)?.trim_end());
+    let packages = PUBLIC_CRATES.into_iter().flat_map(|name| ["--package", name]);
+    let package = cargo(["package", "--locked", "--allow-dirty"]).arguments(packages);
+    let packed = workspace.run(&package.variable("CARGO_TARGET_DIR", &target));
+    workspace.run(&Program::new("rm").arguments(["-r"]).arguments([&target]))?;
+    packed
 }
 
 /// Copies each example of the server out of the workspace, and compiles it with the versions of our lock file.
@@ -415,11 +423,16 @@ pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> 
             "The first build compiles about 300 crates, which takes about 7 minutes on two cores. The demo then takes 10 seconds."
         );
     }
-    // The demo is usually a first build. Line tables and the data for incremental builds would make it longer.
-    let build = cargo(["build", "--locked"]).arguments(DEMO);
-    workspace.run(&build.variable("CARGO_INCREMENTAL", "0").variable("CARGO_PROFILE_DEV_DEBUG", "false"))?;
+    workspace.run(&demo_build())?;
     workspace
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
+}
+
+/// The command that builds the programs of the demo.
+pub(crate) fn demo_build() -> Program {
+    // The demo is usually a first build. Line tables and the data for incremental builds would make it longer.
+    let build = cargo(["build", "--locked"]).arguments(DEMO);
+    build.variable("CARGO_INCREMENTAL", "0").variable("CARGO_PROFILE_DEV_DEBUG", "false")
 }
 
 pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Program {
@@ -474,6 +487,16 @@ impl Tool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A crate is public unless its manifest has the key `publish`, which is false in the workspace.
+    #[test]
+    fn the_check_packs_each_public_crate() {
+        let tree = Tree::read(Path::new("../..")).unwrap();
+        let manifests = tree.texts("toml").filter(|(path, _)| path.ends_with("/Cargo.toml"));
+        let public = manifests.filter(|(_, text)| !text.contains("\npublish"));
+        let names = public.filter_map(|(_, text)| text.split_once("\nname = \"")?.1.split('"').next());
+        assert_eq!(names.collect::<BTreeSet<_>>(), BTreeSet::from(PUBLIC_CRATES));
+    }
 
     #[test]
     fn a_feature_for_tests_is_found_only_among_the_features_of_our_crates() {

@@ -18,7 +18,7 @@ use crate::steps;
 const PROJECT: &str = "testing/system/pyproject.toml";
 const PROJECT_TEXT: &str = include_str!("../../system/pyproject.toml");
 /// The folders that ruff checks.
-const SOURCES: [&str; 2] = ["testing/system", "packaging"];
+const SOURCES: [&str; 3] = ["testing/system", "packaging", "examples"];
 
 /// How a task gets its programs, and starts its command.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ enum Kind {
     Measurement,
     /// A measurement for readers, with the build that they get in our packages.
     Comparison,
-    /// Tests of the files of `cargo xtask package`.
+    /// Tests of the files of `cargo xtask package`, or of their release. They need no build.
     Packages,
     /// A module of Python that is no test.
     Module,
@@ -60,6 +60,8 @@ pub(crate) const TASKS: &[Task] = &[
     task("kafka-rolling-restart", Kind::Serial, "kafka/test_rolling_restart.py", "restart nodes under consumer groups"),
     task("kafka-differences", Kind::Serial, "differences", "compare answers with Apache Kafka: --seed, --sequences"),
     task("kafka-suite", Kind::Parallel(5), "kafka/test_librdkafka.py", "run librdkafka's own tests"),
+    task("accounts", Kind::Serial, "conditions/test_accounts.py", "let the examples in Rust and Python compete under `tidelog dev`"),
+    task("linearizability", Kind::Serial, "conditions/test_counter.py", "raise a counter over all front-ends while leaders are killed"),
     task("mirror", Kind::Parallel(4), "mirror", "move clients between two clusters; --quick only the story of the gate"),
     task("encryption", Kind::Serial, "encryption", "enable, rotate and retire keys, and search all files; --quick for the gate"),
     task("faults", Kind::Parallel(4), "faults", "provoke faults; verdict, alerts and doctor must see and heal them"),
@@ -85,6 +87,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("transaction-speed", Kind::Measurement, "transactions/test_speed.py", "measure what transactions cost"),
     task("http-retries", Kind::Measurement, "http/test_retries.py", "kill nodes under 10,000 repeated appends over HTTP"),
     task("http-speed", Kind::Measurement, "http/test_speed.py", "compare batches over HTTP with those of Kafka"),
+    task("dev-speed", Kind::Measurement, "kafka/test_dev_speed.py", "compare the start of `tidelog dev` with that of Apache Kafka"),
     task("search-speed", Kind::Measurement, "kafka/test_search_speed.py", "compare a search with kcat and grep"),
     task("encryption-speed", Kind::Measurement, "encryption/test_speed.py", "compare an encrypted cluster with a plain one"),
     task("mirror-speed", Kind::Measurement, "mirror/test_speed.py", "measure a mirror: -k large, single, lag or idle"),
@@ -94,7 +97,8 @@ pub(crate) const TASKS: &[Task] = &[
     task("memory", Kind::Measurement, "kafka/test_memory.py", "hold 10,000 connections and 60 consumers in 512 MiB"),
     task("monitoring-cost", Kind::Measurement, "monitoring/test_cost.py", "watch 10,000 partitions"),
     task("compare", Kind::Comparison, "compare", "measure beside Apache Kafka, and draw the chart: --parts, --rounds, --seconds"),
-    task("package-check", Kind::Packages, "package", "install and run the packages and the image"),
+    task("package-check", Kind::Packages, "package/test_debian.py package/test_image.py package/test_systemd.py", "install and run the packages and the image"),
+    task("publishing", Kind::Packages, "package/test_publishing.py", "publish stand-ins for the packages, with a local registry"),
     task("release-sample", Kind::Module, "release.sample", "record a release: its data, and checksums of golden files"),
 ];
 

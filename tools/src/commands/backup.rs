@@ -118,7 +118,11 @@ async fn ask(archive: &Archive, name: &str, profile: Option<&Path>) -> Result<()
     let id = archive.id();
     let mut cluster = id.to_string();
     if let Ok(client) = online::connect(profile, Timeouts::Look)
-        && client.archive().await.is_ok_and(|own| (own.cluster, own.origin) == (id.cluster, id.origin))
+        && client
+            .admin()
+            .archive()
+            .await
+            .is_ok_and(|own| (own.cluster, own.origin) == (id.cluster, id.origin))
     {
         cluster = online::cluster_name(&client).await;
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tidelog_client::{
     BalanceRequest, ChangePreview, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client,
-    ClientError, LogStarts, NewChannel, Outcome, ProposedChange, ReplicaProgress, SettingInfo,
+    ClientError, ErrorCode, LogStarts, NewChannel, Outcome, ProposedChange, ReplicaProgress, SettingInfo,
     channel_portions,
 };
 use tidelog_state::channels::settings::{Setting, with_unit};
@@ -56,6 +56,7 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             start_offset,
             retention,
             set,
+            if_not_exists,
         } => {
             let mut settings = retention.with(set);
             settings.extend(segment_bytes.map(|bytes| ("segment.bytes".to_owned(), bytes.to_string())));
@@ -64,21 +65,16 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             let new = |name| NewChannel { name, partitions, replicas, segment_bytes: None };
             match (names.as_slice(), count) {
                 ([name], None) => {
-                    let (generation, uuid) = client.create_channel_with(new(name.clone()), options).await?;
-                    let text =
-                        format!("created channel {name}: generation {generation}, partitions {partitions}");
-                    let uuid = uuid.to_string();
-                    let json = json!({ "name": name, "generation": generation, "uuid": uuid, "partitions": partitions });
-                    output.show(&text, &json);
+                    create_one(client, new(name.clone()), options, if_not_exists, output).await?
                 }
                 (_, None) => {
                     let channels = names.into_iter().map(new);
-                    create_many(client, channels.collect(), &options, output).await?;
+                    create_many(client, channels.collect(), &options, if_not_exists, output).await?;
                 }
                 (_, Some(count)) => {
                     let numbered = |name| (0..count).map(move |number| format!("{name}-{number}"));
                     let channels = names.iter().flat_map(numbered).map(new);
-                    create_many(client, channels.collect(), &options, output).await?;
+                    create_many(client, channels.collect(), &options, if_not_exists, output).await?;
                 }
             }
         }
@@ -163,7 +159,7 @@ impl Change {
     }
 
     async fn apply(self, client: &Client, name: &str) -> Result<()> {
-        Ok(client.configure_channel(name, self.partitions, self.set, self.reset).await?)
+        Ok(client.admin().configure_channel(name, self.partitions, self.set, self.reset).await?)
     }
 
     /// Refuses values that no node would accept for `channel` once it has so many `replicas`.
@@ -221,12 +217,13 @@ async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change,
         let state =
             format!("`{name}` has its new `min.insync.replicas`, but the change of replicas has failed");
         client
+            .admin()
             .change_balance(request)
             .await
             .map_err(|cause| CliError::Incomplete { state, cause: cause.to_string() })?;
         format!("`{name}` has its new `min.insync.replicas` and is set to {count} replicas")
     } else {
-        client.change_balance(request).await?;
+        client.admin().change_balance(request).await?;
         format!("`{name}` is set to {count} replicas")
     };
     let waited = await_replicas(client, name, count, seconds).await;
@@ -252,7 +249,7 @@ async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change,
 /// Waits until every partition has `count` replicas.
 async fn await_replicas(client: &Client, name: &str, count: u32, seconds: u64) -> Result<()> {
     let look = async || {
-        let found = client.replica_progress(name).await?;
+        let found = client.admin().replica_progress(name).await?;
         let is_done = found.replicas == count && found.partitions_done == found.partitions;
         Ok(if is_done { Look::Complete(()) } else { Look::Missing(replication(found)) })
     };
@@ -268,7 +265,7 @@ struct Unwritable(Option<BTreeMap<String, Option<String>>>);
 
 impl Unwritable {
     async fn ask(client: &Client) -> Self {
-        Self(match tokio::time::timeout(STARTS_WITHIN, client.unwritable_channels()).await {
+        Self(match tokio::time::timeout(STARTS_WITHIN, client.admin().unwritable_channels()).await {
             Ok(Ok(all)) => Some(all.into_iter().collect()),
             Ok(Err(_)) | Err(_) => None,
         })
@@ -307,10 +304,10 @@ async fn describe(
     } else {
         let (unwritable, replicas, channel, held, starts) = tokio::join!(
             Box::pin(Unwritable::ask(client)),
-            Box::pin(tokio::time::timeout(STARTS_WITHIN, client.replica_progress(name))),
+            Box::pin(tokio::time::timeout(STARTS_WITHIN, client.admin().replica_progress(name))),
             Box::pin(status::channel(client, name)),
             Box::pin(transaction::held(client, name)),
-            Box::pin(tokio::time::timeout(STARTS_WITHIN, client.log_starts(name)))
+            Box::pin(tokio::time::timeout(STARTS_WITHIN, client.admin().log_starts(name)))
         );
         let (channel, starts) = (channel?, starts.ok().and_then(|answer| answer.ok()).unwrap_or_default());
         let partitions = partition_table(std::slice::from_ref(&channel), true);
@@ -328,7 +325,7 @@ async fn describe(
             Err(cause) => (text, json, Some(format!("open transactions are unknown: {cause}"))),
         }
     };
-    let settings = client.settings(name).await?;
+    let settings = client.admin().settings(name).await?;
     let text = settings_table(settings.iter());
     let json = with(with(json, "settings", json!(settings)), "preview", json!(preview));
     output.show_with_warning(&format!("{text}{partitions}"), json, warning.as_deref());
@@ -359,11 +356,40 @@ struct RefusedChannel {
     failure: Failure,
 }
 
+async fn create_one(
+    client: &Client,
+    new: NewChannel,
+    options: ChannelOptions,
+    may_exist: bool,
+    output: &Output,
+) -> Result<()> {
+    let name = new.name.clone();
+    let asked = new.partitions;
+    let (verb, generation, uuid, partitions) = match client.admin().create_channel_with(new, options).await {
+        Ok((generation, uuid)) => ("created", generation, uuid, asked),
+        Err(error)
+            if may_exist && error.reply().is_some_and(|reply| reply.code == ErrorCode::ChannelExists) =>
+        {
+            // Another command may still be opening its logs.
+            let found = client.active_channel(&name).await?;
+            ("found", found.generation, found.uuid, u32::try_from(found.partitions.len()).unwrap_or(u32::MAX))
+        }
+        Err(error) => return Err(error.into()),
+    };
+
+    let text = format!("{verb} channel {name}: generation {generation}, partitions {partitions}");
+    let json =
+        json!({ "name": name, "generation": generation, "uuid": uuid.to_string(), "partitions": partitions });
+    output.show(&text, &if may_exist { with(json, "created", verb == "created") } else { json });
+    Ok(())
+}
+
 /// Creates channels with one request after the other, and reports the outcome of each channel.
 async fn create_many(
     client: &Client,
     channels: Vec<NewChannel>,
     options: &ChannelOptions,
+    may_exist: bool,
     output: &Output,
 ) -> Result<()> {
     let started = Instant::now();
@@ -371,13 +397,18 @@ async fn create_many(
         (channels.iter().map(|channel| channel.name.clone()).collect(), channels.len());
     let bar = progress::steps(asked, "creating channels");
     let mut refused = Vec::new();
+    let mut existing = 0;
     let mut names = names.into_iter();
     for portion in channel_portions(channels) {
         let (first, size) = (names.len() == asked, portion.len());
-        match client.create_channels(portion, options).await {
+        match client.admin().create_channels(portion, options).await {
             Ok(outcomes) => {
                 for (outcome, name) in outcomes.into_iter().zip(names.by_ref()) {
-                    if let Err(reply) = outcome {
+                    if may_exist
+                        && outcome.as_ref().is_err_and(|reply| reply.code == ErrorCode::ChannelExists)
+                    {
+                        existing += 1;
+                    } else if let Err(reply) = outcome {
                         refused.push(RefusedChannel {
                             name,
                             failure: Failure::of_part(&reply, Outcome::of(&reply)),
@@ -402,11 +433,16 @@ async fn create_many(
     }
     bar.finish_and_clear();
     let (failed, seconds) = (refused.len(), started.elapsed().as_secs_f64());
-    let created = asked - failed;
+    let created = asked - failed - existing;
     let line = |channel: &RefusedChannel| format!("{}: {}\n", channel.name, channel.failure.error);
     let lines: String = refused.iter().map(line).collect();
     let json = json!({ "created": created, "refused": refused, "seconds": seconds });
-    output.show(&format!("{lines}created {created} channels in {seconds:.1} s"), &json);
+    let text = format!("{lines}created {created} channels in {seconds:.1} s");
+    if may_exist {
+        output.show(&format!("{text}, and {existing} existed already"), &with(json, "existing", existing));
+    } else {
+        output.show(&text, &json);
+    }
     if failed == 0 { Ok(()) } else { Err(CliError::NotCreated { refused: failed, asked }) }
 }
 
@@ -414,7 +450,7 @@ async fn create_many(
 async fn list(client: &Client, output: &Output) -> Result<()> {
     let (metadata, usage, unwritable) = tokio::join!(
         Box::pin(client.metadata(None)),
-        Box::pin(client.channel_usage()),
+        Box::pin(client.admin().channel_usage()),
         Box::pin(Unwritable::ask(client))
     );
     let warning = usage.as_ref().err().map(|error| format!("sizes and rates are unknown: {error}"));

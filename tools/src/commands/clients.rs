@@ -34,7 +34,8 @@ fn one_principal(text: &str) -> Result<String, &'static str> {
 
 pub(crate) async fn connections(asked: Connections, client: &Client, output: &Output) -> Result<()> {
     let Connections { node, principal, contains: text } = asked;
-    let found = client.connections(ConnectionFilter { node: node.map(NodeId), principal, text }).await?;
+    let found =
+        client.admin().connections(ConnectionFilter { node: node.map(NodeId), principal, text }).await?;
     output.show(&connection_table(&found.connections, found.total), &json!(found));
     let mut reasons: Vec<_> =
         found.unanswered.iter().map(|node| format!("node {node} has not answered")).collect();
@@ -45,7 +46,7 @@ pub(crate) async fn connections(asked: Connections, client: &Client, output: &Ou
 }
 
 pub(crate) async fn readers(channel: &str, client: &Client, output: &Output) -> Result<()> {
-    let found = client.channel_readers(channel).await?;
+    let found = client.admin().channel_readers(channel).await?;
     let reader_row = |Reader { kind, name, members, lag }: &Reader| {
         let members = if *kind == ReaderKind::Cursor { or_dash(*members) } else { or_unknown(*members) };
         row(&[name, &kind.name(), &members, &or_unknown(*lag)])

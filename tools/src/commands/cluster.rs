@@ -66,7 +66,7 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::Rebalance(asked) => Box::pin(rebalance::run(&asked, &client().await?, output)).await,
         Cluster::ConfirmTime => {
             let (client, time) = (client().await?, times::now());
-            client.confirm_time(time).await?;
+            client.admin().confirm_time(time).await?;
             let text = format!("the time is confirmed: {}", times::to_the_second(time));
             output.show(&text, &serde_json::json!({ "time": time }));
             Ok(())
@@ -81,11 +81,11 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
 }
 
 async fn name(new: Option<ClusterName>, client: &Client, output: &Output) -> Result<()> {
-    let (old, id) = (client.cluster_name().await?, client.cluster_id());
+    let (old, id) = (client.admin().cluster_name().await?, client.cluster_id());
     let shown = ClusterName::or_id(old.clone(), id);
     let (text, name) = match new.map(|new| new.to_string()) {
         Some(new) => {
-            client.rename_cluster(&new).await?;
+            client.admin().rename_cluster(&new).await?;
             (format!("cluster {shown} has the name {new} now"), Some(new))
         }
         None if old.is_some() => (shown, old),

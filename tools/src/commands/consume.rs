@@ -116,7 +116,8 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
 /// The committed offsets of a consumer group. Fails before a record is printed if a commit would.
 async fn committed(client: &Client, name: &str) -> Result<BTreeMap<LogId, Offset>> {
     client.commit_offsets(name, &[]).await?;
-    let partitions = client.consumer_group(name).await?.into_iter().flat_map(|group| group.partitions);
+    let partitions =
+        client.admin().consumer_group(name).await?.into_iter().flat_map(|group| group.partitions);
     Ok(partitions.filter_map(|partition| Some((partition.log, partition.committed?))).collect())
 }
 

@@ -121,7 +121,7 @@ impl Run {
         let client = online::connect(Some(&profile), Timeouts::Work)?;
         let channel =
             NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-        client.create_channel(channel).await?;
+        client.admin().create_channel(channel).await?;
         say("three nodes are ready; sending the records");
 
         let (sent, kill, failover) = self.stream(&client, &layout, extent).await?;

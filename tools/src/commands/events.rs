@@ -84,7 +84,7 @@ impl Answer for Dropped {
 }
 
 pub(crate) async fn run(flags: Events, client: &Client, output: &Output) -> Result<()> {
-    let (mut page, last) = newest(&flags, async |request| client.events(request).await).await?;
+    let (mut page, last) = newest(&flags, async |request| client.admin().events(request).await).await?;
     if page.current && page.dropped > 0 {
         let count = wide(flags.count).max(if flags.kinds.is_empty() { 0 } else { FILTERED_CHANGES });
         add_changes(&flags, &mut page, last, audit::newest_changes(client, count).await);
@@ -172,7 +172,7 @@ async fn follow(
         }
         let was_current = page.current;
         let request = EventsRequest { after: Some(last), count: EVENTS_PER_ANSWER_MAX, wait_ms: WAIT_MS };
-        page = match client.events(request).await {
+        page = match client.admin().events(request).await {
             Ok(page) => page,
             Err(ClientError::Timeout { .. } | ClientError::Unreachable { .. }) => {
                 EventPage { events: Vec::new(), dropped: 0, current: false }

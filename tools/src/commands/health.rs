@@ -57,7 +57,7 @@ pub(crate) enum Verdict {
 
 impl Verdict {
     async fn of(client: &Client) -> Self {
-        match client.health().await {
+        match client.admin().health().await {
             Ok(health) => Self::Known(Box::new(health)),
             Err(ClientError::Refused { reply, .. }) if reply.code == ErrorCode::Unauthorized => {
                 Self::Denied(reply.message)
@@ -128,7 +128,7 @@ pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Out
     let HealthFlags { acknowledge, wait, for_restart, config } = flags;
     let is_good: fn(&Health) -> bool = if for_restart { restart::is_safe } else { is_healthy };
     if let Some(loss) = acknowledge {
-        online::reach(profile, Timeouts::Work).await?.acknowledge_loss(loss).await?;
+        online::reach(profile, Timeouts::Work).await?.admin().acknowledge_loss(loss).await?;
     }
     let config = if config.is_some() { config } else { own_node::default_config(profile)? };
     let client = match config {

@@ -53,7 +53,7 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
     }
     if let Some(name) = up.name {
         let client = online::connect(Some(&brought.layout.profile()), Timeouts::Work)?;
-        client.rename_cluster(&name.to_string()).await.map_err(|cause| CliError::Incomplete {
+        client.admin().rename_cluster(&name.to_string()).await.map_err(|cause| CliError::Incomplete {
             state: format!("the cluster runs, but may lack the name {name}"),
             cause: cause.to_string(),
         })?;

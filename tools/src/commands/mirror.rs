@@ -51,9 +51,11 @@ pub(crate) async fn run(command: Mirror, client: &Client, output: &Output) -> Re
 
 async fn plan(definition: Definition, client: &Client, output: &Output) -> Result<()> {
     let (spec, name) = (definition.spec(), definition.name);
-    let plan =
-        progress::during("asking the source", client.plan_mirror(name.clone(), spec, definition.adopt))
-            .await?;
+    let plan = progress::during(
+        "asking the source",
+        client.admin().plan_mirror(name.clone(), spec, definition.adopt),
+    )
+    .await?;
     let verdict = if plan.is_blocked() { String::new() } else { format!("\n{}", text::conclusion(&plan)) };
     output.show(&format!("{}{verdict}", text::plan(&plan)), &json!(plan));
     if plan.is_blocked() { Err(CliError::MirrorBlocked { name }) } else { Ok(()) }
@@ -61,16 +63,19 @@ async fn plan(definition: Definition, client: &Client, output: &Output) -> Resul
 
 async fn create(definition: Definition, client: &Client, output: &Output) -> Result<()> {
     let (spec, name) = (definition.spec(), definition.name);
-    let done =
-        progress::during("asking the source", client.create_mirror(name.clone(), spec, definition.adopt))
-            .await?;
+    let done = progress::during(
+        "asking the source",
+        client.admin().create_mirror(name.clone(), spec, definition.adopt),
+    )
+    .await?;
     output.show(&text::creation(&name, &done), &json!(done));
     if done.created { Ok(()) } else { Err(CliError::MirrorBlocked { name }) }
 }
 
 async fn status(asked: Status, client: &Client, output: &Output) -> Result<()> {
-    let ask =
-        |partitions| Box::pin(client.mirror_status(asked.name.clone(), asked.topics.clone(), partitions));
+    let ask = |partitions| {
+        Box::pin(client.admin().mirror_status(asked.name.clone(), asked.topics.clone(), partitions))
+    };
     let begun = OnceCell::new();
     if let Some(seconds) = asked.wait {
         let look = async || {
@@ -111,7 +116,7 @@ fn has_all_of(status: &MirrorStatus, time: TimestampMs) -> bool {
 
 async fn pause(name: String, paused: bool, client: &Client, output: &Output) -> Result<()> {
     let channels =
-        Box::pin(client.change_mirror(MirrorRequest::Pause { name: name.clone(), paused })).await?;
+        Box::pin(client.admin().change_mirror(MirrorRequest::Pause { name: name.clone(), paused })).await?;
     show_change(output, &name, if paused { "is paused" } else { "continues" }, &channels);
     Ok(())
 }
@@ -131,7 +136,7 @@ async fn recopy(
     if consent.is_needed() {
         // The answer must not cover a channel that halts while the question is open.
         if topics.is_empty() {
-            let all = client.mirror_status(Some(name.clone()), Vec::new(), false).await?;
+            let all = client.admin().mirror_status(Some(name.clone()), Vec::new(), false).await?;
             let channels = all.into_iter().flat_map(|one| one.channels);
             topics.extend(channels.filter(|one| one.lag.state >= CopyState::Unproven).map(|one| one.name));
         }
@@ -144,7 +149,7 @@ async fn recopy(
         confirm::ask(client, format!("Delete these channels of mirror {name}, and copy them again"), facts)
             .await?;
     }
-    let (channels, kept) = client.recopy(name.clone(), topics, accept_loss).await?;
+    let (channels, kept) = client.admin().recopy(name.clone(), topics, accept_loss).await?;
     let what = if channels.is_empty() { "has nothing to copy again" } else { "copies these channels again" };
     let mut lines = vec![text::change(&name, what, &channels)];
     lines.extend(text::problems("kept", &kept));
@@ -153,14 +158,15 @@ async fn recopy(
 }
 
 async fn delete(name: String, consent: Consent, client: &Client, output: &Output) -> Result<()> {
-    let found = client.mirror_status(None, Vec::new(), false).await?.into_iter().find(|one| one.name == name);
+    let found =
+        client.admin().mirror_status(None, Vec::new(), false).await?.into_iter().find(|one| one.name == name);
     if consent.is_needed() {
         let state = found.as_ref().map(|one| text::lag(one.lag));
         let ends = "copying, the watch of the source, and the way back with failback".to_owned();
         confirm::ask(client, format!("Delete mirror {name}"), vec![("state", state), ("ends", Some(ends))])
             .await?;
     }
-    let channels = client.change_mirror(MirrorRequest::Delete { name: name.clone() }).await?;
+    let channels = client.admin().change_mirror(MirrorRequest::Delete { name: name.clone() }).await?;
     let what = match (found, channels.is_empty()) {
         (_, false) => "is deleted; these channels stay read-only",
         (Some(_), true) => "is deleted",

@@ -6,6 +6,7 @@
 //! counted record is on the disks of a majority. A record that is not counted may be in the log or
 //! not.
 
+mod conditional;
 pub(crate) mod input;
 mod summary;
 pub(crate) mod syntax;
@@ -27,6 +28,7 @@ use crate::online::{self, Timeouts};
 use crate::output::{Failure, Output, warn};
 use crate::progress::{self, interrupted_or};
 use crate::values::{channel_name, header, positive_duration};
+use conditional::Condition;
 use input::{InputError, Line, Problem, read_ahead};
 pub(crate) use summary::Summary;
 use syntax::{Format, Input, refuse_if};
@@ -48,6 +50,8 @@ pub(crate) struct Produce {
     input: Input,
     #[command(flatten)]
     shape: Shape,
+    #[command(flatten)]
+    condition: Condition,
 }
 
 /// How lines are sent as records.
@@ -98,7 +102,12 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         if is_copy {
             warn_of_new_timestamps(client, &produce.channel).await?;
         }
-        let chunks = read_ahead(lines, produce.shape.batch_records)?;
+        let mut chunks = read_ahead(lines, produce.shape.batch_records)?;
+        if let Some(sent) =
+            produce.condition.send(client, &produce.channel, &produce.shape, &mut chunks).await?
+        {
+            return Ok(sent);
+        }
         let counted = |records| bar.set_position(records);
         send(client, &produce.channel, Shape { is_copy, ..produce.shape.clone() }, chunks, counted).await
     };
@@ -127,7 +136,7 @@ async fn warn_of_new_timestamps(client: &Client, channel: &str) -> Result<()> {
 }
 
 async fn has_setting(client: &Client, channel: &str, name: &str, value: &str) -> Result<bool> {
-    Ok(client.settings(channel).await?.iter().any(|found| found.name == name && found.value == value))
+    Ok(client.admin().settings(channel).await?.iter().any(|found| found.name == name && found.value == value))
 }
 
 /// Sends `chunks` to a channel. Calls `acknowledged` with the number of records that a majority has
@@ -237,7 +246,7 @@ async fn collect(
 ) -> Option<CliError> {
     let mut failure = None;
     while let Some(pending) = deliveries.recv().await {
-        match pending.delivery.delivered().await {
+        match pending.delivery.await {
             Ok(delivered) => {
                 summary.acknowledged(Partition(delivered.partition), delivered.offset, pending.bytes);
                 acknowledged(summary.records);

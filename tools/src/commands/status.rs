@@ -37,7 +37,8 @@ pub(crate) async fn run(with_groups: bool, profile: Option<&Path>, output: &Outp
     let collecting = async {
         online::wait_for_answer(client, profile).await?;
         let metadata = client.metadata(None).await?;
-        let (answers, name) = tokio::join!(ask_all(client, &metadata), Box::pin(client.cluster_name()));
+        let (answers, name) =
+            tokio::join!(ask_all(client, &metadata), Box::pin(client.admin().cluster_name()));
         let channels = channel_views(client, &metadata.channels, &answers).await;
         Ok((metadata, name.unwrap_or_default(), answers, channels))
     };

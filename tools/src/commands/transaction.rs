@@ -83,7 +83,8 @@ pub(crate) async fn run(command: Transaction, client: &Client, output: &Output) 
 }
 
 async fn list(client: &Client, all: bool, output: &Output) -> Result<()> {
-    let (mut ids, copied) = (client.transactions(all).await?, client.copied_transactions().await?);
+    let (mut ids, copied) =
+        (client.admin().transactions(all).await?, client.admin().copied_transactions().await?);
     ids.sort_by_key(|one| (one.opened.is_none(), one.opened));
     let rows = ids.iter().map(|one| {
         let (number, open) = (or_dash(one.number), or_dash(one.opened.map(age)));
@@ -173,7 +174,7 @@ async fn abort(
         let facts = vec![("deletes", (current == Some(number)).then_some(size))];
         confirm::ask(client, format!("Abort transaction {number} of {id}"), facts).await?;
     }
-    client.abort_transaction(id, number).await?;
+    client.admin().abort_transaction(id, number).await?;
     let text = format!("aborted transaction {number} of {}", printable(id));
     output.show(&text, &json!({ "id": id, "number": number }));
     Ok(())
@@ -190,7 +191,12 @@ async fn abort_copied(
     let (log, place) =
         (client.log(&channel, partition).await?, format!("channel {channel}, partition {partition}"));
     // The abort of a missing one succeeds, so that the client can repeat it.
-    if !client.copied_transactions().await?.iter().any(|open| (open.log, open.producer.id) == (log, producer))
+    if !client
+        .admin()
+        .copied_transactions()
+        .await?
+        .iter()
+        .any(|open| (open.log, open.producer.id) == (log, producer))
     {
         return Err(CliError::NothingOpen {
             found: format!("{place} has no copied transaction of producer {producer}"),
@@ -200,7 +206,7 @@ async fn abort_copied(
         let facts = vec![("deletes", Some(format!("its records in {place}")))];
         confirm::ask(client, format!("Abort the copied transaction of producer {producer}"), facts).await?;
     }
-    client.abort_copied_transaction(&channel, log, producer).await?;
+    client.admin().abort_copied_transaction(&channel, log, producer).await?;
     let json = json!({ "channel": channel, "partition": partition, "producer": producer.0 });
     output.show(&format!("{place}: aborted the copied transaction of producer {producer}"), &json);
     Ok(())
@@ -209,7 +215,7 @@ async fn abort_copied(
 /// The partitions of a channel that an open transaction holds back: a paragraph of text, if there are any, and JSON.
 /// The error says why they are unknown.
 pub(super) async fn held(client: &Client, channel: &str) -> Result<(String, Vec<Value>), String> {
-    let asked = async { client.held_partitions(&*client.channel(channel).await?).await };
+    let asked = async { client.admin().held_partitions(&*client.channel(channel).await?).await };
     let answered = tokio::time::timeout(HELD_WITHIN, Box::pin(asked)).await;
     let held =
         answered.map_err(|_| "a leader did not answer".to_owned())?.map_err(|error| error.to_string())?;
@@ -227,7 +233,7 @@ pub(super) async fn held(client: &Client, channel: &str) -> Result<(String, Vec<
 }
 
 async fn find(client: &Client, id: &str) -> Result<TransactionInfo> {
-    client.transaction(id).await?.ok_or_else(|| CliError::NoTransactionalId { id: printable(id) })
+    client.admin().transaction(id).await?.ok_or_else(|| CliError::NoTransactionalId { id: printable(id) })
 }
 
 fn age(since: TimestampMs) -> String {

@@ -69,7 +69,7 @@ pub(super) async fn status(
 ) -> Result<NodeStatus> {
     let nodes = vec![ProfileNode { id: node, native: native.to_owned(), admin: String::new() }];
     let client = online::client_of(Profile { nodes, ..profile.clone() }, wait)?;
-    Ok(Box::pin(client.node_status(node, false)).await?)
+    Ok(Box::pin(client.admin().node_status(node, false)).await?)
 }
 
 /// Tries the addresses of all nodes that have reported, at once.

@@ -76,16 +76,16 @@ impl Contents {
     async fn add_answers(&mut self, client: &Client, health: &Health) {
         self.add("health.json", json(health));
         let newest = EventsRequest { after: None, count: EVENTS_PER_ANSWER_MAX, wait_ms: 0 };
-        let events = client.events(newest).await.map_err(|error| error.to_string());
+        let events = client.admin().events(newest).await.map_err(|error| error.to_string());
         self.add("events.json", events.and_then(|page| json(&page).map_err(|error| error.to_string())));
-        self.add("members.txt", client.cluster().await.map(|members| format!("{members:#?}")));
+        self.add("members.txt", client.admin().cluster().await.map(|members| format!("{members:#?}")));
         for NodeHealth { info, presence, .. } in &health.nodes {
             let node = info.node;
             if matches!(presence, Presence::Down { .. }) {
                 self.missing.push(format!("node-{node}: status and metrics: the node is down"));
                 continue;
             }
-            let status = client.node_status(node, false).await;
+            let status = client.admin().node_status(node, false).await;
             self.add(&format!("node-{node}/status.txt"), status.map(|status| format!("{status:#?}")));
             // An address on loopback may lead to another node than the one that has reported it.
             let is_here = crate::local::is_remote(&info.native) == crate::local::is_remote(&info.admin);

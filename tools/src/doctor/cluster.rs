@@ -123,7 +123,7 @@ enum NoVerdict {
 async fn verdict(profile: &Profile) -> Result<(Client, Health), NoVerdict> {
     let client = online::client_of(profile.clone(), Timeouts::Work);
     let client = client.map_err(|error| NoVerdict::Refusal(error.to_string()))?;
-    match tokio::time::timeout(ANSWER_MAX, Box::pin(client.health())).await {
+    match tokio::time::timeout(ANSWER_MAX, Box::pin(client.admin().health())).await {
         Ok(Ok(health)) => Ok((client, health)),
         Ok(Err(error @ ClientError::Unreachable { .. })) => Err(NoVerdict::Silence(error.to_string())),
         Ok(Err(error)) => Err(NoVerdict::Refusal(error.to_string())),

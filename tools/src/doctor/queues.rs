@@ -35,7 +35,7 @@ const STALLS: [(StuckCause, &str, &str); 2] = [
 
 /// The queues of the cluster, or why they are unknown.
 pub(super) async fn ask(client: &Client) -> Result<QueueUsage, String> {
-    match tokio::time::timeout(ANSWER_MAX, Box::pin(client.queue_usage())).await {
+    match tokio::time::timeout(ANSWER_MAX, Box::pin(client.admin().queue_usage())).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer within {} s", ANSWER_MAX.as_secs())),
     }

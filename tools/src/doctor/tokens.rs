@@ -25,14 +25,14 @@ pub(super) async fn check(client: &Client, report: &mut Report) {
 
 /// A rule that names the whole prefix is meant for tokens.
 async fn wide_rules(client: &Client) -> Result<Vec<Acl>, ClientError> {
-    let prefixes = client.token_prefixes().await?;
+    let prefixes = client.admin().token_prefixes().await?;
     if prefixes.is_empty() {
         return Ok(Vec::new());
     }
     let covers_issuer =
         |start: &str| prefixes.iter().any(|prefix| prefix.starts_with(start) && prefix != start);
     let is_wide = |name: &str| name == "*" || name.strip_suffix('*').is_some_and(covers_issuer);
-    let mut rules = client.acls().await?;
+    let mut rules = client.admin().acls().await?;
     rules.retain(|rule| {
         rule.effect == Effect::Allow && matches!(&rule.principal, Principal::User(name) if is_wide(name))
     });

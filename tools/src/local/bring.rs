@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::layout::{Layout, Shape};
-use super::process::Ending;
+use super::process::{Ending, Identity, NODE_ARGUMENTS, kill_all_in};
 use super::ready;
 use crate::error::{CliError, Result};
 use crate::files;
@@ -42,6 +42,17 @@ pub(crate) enum Stopped {
 /// Processes that were started keep running. `tidelog up` continues from there, `tidelog down`
 /// stops them.
 pub async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Result<Brought> {
+    start_with(dir, shape, server, &[], seconds).await
+}
+
+/// As [`start`]. The nodes get more `flags`.
+pub(crate) async fn start_with(
+    dir: &Path,
+    shape: Shape,
+    server: &Path,
+    flags: &[&str],
+    seconds: u64,
+) -> Result<Brought> {
     files::create_folder(dir)?;
     let _lock = files::lock_folder(dir)?;
     let mut layout = match Layout::load(dir)? {
@@ -54,7 +65,7 @@ pub async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Res
     loop {
         for node in &nodes {
             if layout.process(*node).running()?.is_none() {
-                start_node(&layout, *node, server, &[])?;
+                start_node(&layout, *node, server, flags)?;
                 started.push(*node);
             }
         }
@@ -114,6 +125,13 @@ pub async fn clear(dir: &Path) -> Result<()> {
     }
 }
 
+/// Sends SIGKILL to all nodes of the cluster in `dir`, and returns their processes. No node starts before its cluster exists.
+pub(crate) fn kill_all(dir: &Path) -> Result<Vec<Identity>> {
+    let Some(layout) = Layout::load(dir)? else { return Ok(Vec::new()) };
+    let folders: Vec<_> = layout.nodes().map(|node| layout.node_folder(node)).collect();
+    kill_all_in(&folders)
+}
+
 /// Fails if nodes still run `seconds` after [`stop`] was called.
 pub(crate) fn check_stopped(stopped: &[(u64, Stopped)], seconds: u64) -> Result<()> {
     let running = stopped.iter().filter(|(_, stopped)| *stopped == Stopped::StillRunning);
@@ -168,7 +186,7 @@ pub(crate) async fn restart_node(
 pub(super) fn start_node(layout: &Layout, node: u64, server: &Path, flags: &[&str]) -> Result<()> {
     // A node of a copy would take the place of a node that is down in the original.
     layout.nodes().try_for_each(|node| layout.process(node).check_original())?;
-    let mut arguments = vec!["--config", "config.toml"];
+    let mut arguments = NODE_ARGUMENTS.to_vec();
     arguments.extend(flags);
     let peers = layout.peers();
     if layout.is_joining(node) {

@@ -34,11 +34,12 @@ pub(crate) const JAVA_TIMEOUTS: &str = "# Leave a silent machine within seconds.
 
 /// The section `kafka` of a node's configuration. With `has_tls`, clients need a password, because the
 /// nodes offer no encryption without a login.
-pub(super) fn section(host: Ipv4Addr, has_tls: bool) -> String {
+pub(super) fn section(host: Ipv4Addr, port: Option<u16>, has_tls: bool) -> String {
     let path = format!("../{FOLDER}/{HOST}");
     let login = format!("security = \"sasl_tls\"\ntls_cert = \"{path}.pem\"\ntls_key = \"{path}.key\"\n");
     // Port 0 stands for the reserved port, so the file stays right if the ports move.
-    format!("\n[kafka]\nlisten = \"{host}:0\"\n{}", if has_tls { &login } else { "" })
+    let port = port.unwrap_or(0);
+    format!("\n[kafka]\nlisten = \"{host}:{port}\"\n{}", if has_tls { &login } else { "" })
 }
 
 /// Creates an authority for Kafka clients, and the certificate of the nodes. It also names the host

@@ -28,6 +28,8 @@ pub struct Shape {
     pub nodes: Option<u64>,
     /// 0 selects free ports.
     pub base_port: Option<u16>,
+    /// Node i serves Kafka clients on this port plus i, and not on a port of its block.
+    pub kafka_port: Option<u16>,
     /// Number of data groups.
     pub groups: Option<u64>,
     /// Time between two checkpoints of a group; `None` uses the node's default.
@@ -44,6 +46,9 @@ pub struct Shape {
     pub memory: Option<u64>,
     /// Whether node i has an address of its own, `127.0.1.(i + 1)`. A proxy between the nodes needs that.
     pub has_own_hosts: bool,
+    /// Whether the nodes write as little as possible in advance. By default they write more than 100 MiB, for fast syncs and
+    /// for a full disk.
+    pub has_small_files: bool,
 }
 
 /// A cluster and its directory.
@@ -68,6 +73,9 @@ struct Facts {
     replacing: Vec<u64>,
     groups: u64,
     base_port: u16,
+    /// The port for Kafka clients of node 0, unless it is in the node's block.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kafka_port: Option<u16>,
     /// Time between two checkpoints of a group, unless it is the node's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     checkpoint_seconds: Option<u64>,
@@ -89,6 +97,9 @@ struct Facts {
     /// Whether each node has an address of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_own_hosts: bool,
+    /// Whether the nodes write as little as possible in advance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_small_files: bool,
     /// Whether all nodes were ready once. After that no data directory may be formatted again.
     formed: bool,
     /// The server program that the nodes used last, if the operator named one.
@@ -169,6 +180,9 @@ impl Layout {
         if let Some(base_port) = shape.base_port.filter(|port| *port != 0) {
             (0..shape.nodes.unwrap_or(NODES_DEFAULT)).try_for_each(|node| ports::check(base_port, node))?;
         }
+        if let Some(first) = shape.kafka_port {
+            (0..shape.nodes.unwrap_or(NODES_DEFAULT)).try_for_each(|node| ports::check_kafka(first, node))?;
+        }
         Self::make_with(dir, shape, &certs::new_authority()?)
     }
 
@@ -199,6 +213,7 @@ impl Layout {
             replacing: Vec::new(),
             groups,
             base_port,
+            kafka_port: shape.kafka_port,
             checkpoint_seconds: shape.checkpoint_seconds,
             kafka_tls: shape.kafka_tls,
             encrypt: shape.encrypt,
@@ -206,6 +221,7 @@ impl Layout {
             schema_registry: shape.schema_registry,
             memory: shape.memory,
             has_own_hosts: shape.has_own_hosts,
+            has_small_files: shape.has_small_files,
             formed: false,
             tidelogd: None,
         };
@@ -301,13 +317,16 @@ impl Layout {
         let needed = node_config(node, self.facts.base_port, peers, "../tls");
         let (host, checkpoint) = (self.host(node), self.facts.checkpoint_seconds);
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
-        let kafka = kafka::section(host, self.facts.kafka_tls);
+        let kafka_port = self.facts.kafka_port.and_then(|first| ports::kafka_port(first, node));
+        let kafka = kafka::section(host, kafka_port, self.facts.kafka_tls);
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
         let schemas =
             self.facts.schema_registry.as_ref().map(|url| format!("\n[schemas]\nregistry = {url:?}\n"));
         let memory = self.facts.memory.map(|bytes| format!("\n[limits]\nmemory = {bytes}\n"));
+        let reserve = if self.facts.has_small_files { "disk_reserve = \"1MiB\"\n" } else { "" };
+        let prefill = if self.facts.has_small_files { "prefill = 0\n" } else { "" };
         let text = format!(
-            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}{}{}",
+            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{reserve}{needed}{kafka}\n[raft]\ndata_groups = {}\n{prefill}{}{}{}{}",
             self.facts.groups,
             checkpoint.unwrap_or_default(),
             archive.unwrap_or_default(),
@@ -335,6 +354,13 @@ impl Layout {
         let addresses = self.nodes().filter_map(|node| self.addresses(node).ok());
         let servers: Vec<String> = addresses.map(|addresses| addresses.kafka.to_string()).collect();
         kafka::write_properties(&self.dir, &servers, self.facts.kafka_tls)
+    }
+
+    /// Checks that the ports of all nodes are free.
+    pub(crate) fn check_ports(&self) -> Result<()> {
+        self.nodes().try_for_each(|node| ports::check(self.facts.base_port, node))?;
+        let Some(first) = self.facts.kafka_port else { return Ok(()) };
+        self.nodes().try_for_each(|node| ports::check_kafka(first, node))
     }
 
     /// Checks that the requested settings are those of this cluster.
@@ -366,6 +392,8 @@ impl Layout {
         }
         let nodes = u64::try_from(self.facts.nodes.len()).unwrap_or(u64::MAX);
         asked("nodes", nodes, shape.nodes)?;
+        let kafka_port = self.addresses(0)?.kafka.port();
+        asked("kafka-port", kafka_port.into(), shape.kafka_port.map(u64::from))?;
         asked("groups", self.facts.groups, shape.groups)?;
         let base_port = shape.base_port.filter(|port| *port != 0).map(u64::from);
         asked("base-port", u64::from(self.facts.base_port), base_port)
@@ -464,10 +492,18 @@ impl Layout {
 
     /// The addresses of a node, also of one that is not a member.
     pub fn addresses(&self, node: u64) -> Result<NodeAddresses> {
-        ports::addresses(self.host(node), self.facts.base_port, node).ok_or_else(|| CliError::Layout {
-            path: self.dir.join("cluster.toml"),
-            what: format!("node {node} has no ports from {}", self.facts.base_port),
-        })
+        let with_kafka_port = |mut addresses: NodeAddresses| {
+            if let Some(first) = self.facts.kafka_port {
+                addresses.kafka.set_port(ports::kafka_port(first, node)?);
+            }
+            Some(addresses)
+        };
+        ports::addresses(self.host(node), self.facts.base_port, node).and_then(with_kafka_port).ok_or_else(
+            || CliError::Layout {
+                path: self.dir.join("cluster.toml"),
+                what: format!("node {node} has no ports from {}", self.facts.base_port),
+            },
+        )
     }
 
     fn host(&self, node: u64) -> Ipv4Addr {
@@ -475,7 +511,7 @@ impl Layout {
         own.map_or(Ipv4Addr::LOCALHOST, |own| Ipv4Addr::new(127, 0, 1, own))
     }
 
-    fn node_folder(&self, node: u64) -> PathBuf {
+    pub(super) fn node_folder(&self, node: u64) -> PathBuf {
         self.dir.join(format!("node-{node}"))
     }
 

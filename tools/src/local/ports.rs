@@ -5,7 +5,7 @@
 //! still be free after a restart.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::ops::Range;
 
 use crate::error::{CliError, Result};
@@ -18,6 +18,8 @@ const STRIDE: usize = 100;
 const PER_NODE: u64 = 10;
 /// Ports that a node uses or reserves.
 const USED_PER_NODE: u64 = 4;
+/// The port of a block that a [`BlockClaim`] binds.
+const CLAIMED_PORT: u16 = 9;
 
 /// The addresses of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,46 @@ pub fn free_block_in(ports: Range<u16>, nodes: u64, seed: u32) -> Result<u16> {
     };
     let found = starts.iter().copied().cycle().skip(skip).take(starts.len()).find(is_free);
     found.ok_or(CliError::NoPorts { count, first: ports.start, last: ports.end.saturating_sub(1) })
+}
+
+/// Free ports that no other holder of a claim takes, even while no node listens on them yet.
+#[derive(Debug)]
+pub(crate) struct BlockClaim {
+    pub(crate) base_port: u16,
+    /// It is bound to a port of the block that no node uses.
+    _lock: UdpSocket,
+}
+
+impl BlockClaim {
+    /// Claims the ports for so many nodes, which must fit between two blocks.
+    pub(crate) fn take(nodes: u64) -> Result<Self> {
+        let mut starts: Vec<u16> = PORTS.step_by(STRIDE).collect();
+        fastrand::shuffle(&mut starts);
+        let claim = |base_port: u16| {
+            // The lock comes first. A test of the other ports binds them, and could make the start of their node fail.
+            let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, base_port + CLAIMED_PORT)).ok()?;
+            let fits = u64::from(base_port) + PER_NODE * nodes <= u64::from(PORTS.end);
+            (fits && (0..nodes).all(|node| node_is_free(base_port, node)))
+                .then_some(Self { base_port, _lock: lock })
+        };
+        let none = CliError::NoPorts { count: PER_NODE * nodes, first: PORTS.start, last: PORTS.end - 1 };
+        starts.into_iter().find_map(claim).ok_or(none)
+    }
+}
+
+/// The port for Kafka clients of node `node`, in a cluster whose Kafka ports follow each other from `first` on.
+pub(super) fn kafka_port(first: u16, node: u64) -> Option<u16> {
+    first.checked_add(u16::try_from(node).ok()?)
+}
+
+/// Checks that this port of a new node is free.
+pub(super) fn check_kafka(first: u16, node: u64) -> Result<()> {
+    let port = kafka_port(first, node).unwrap_or(u16::MAX);
+    let is_free = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    // Clients of `localhost` often try IPv6 first, and would reach the other program there.
+    let is_shadowed = TcpListener::bind((Ipv6Addr::LOCALHOST, port))
+        .is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    if is_free && !is_shadowed { Ok(()) } else { Err(CliError::PortsTaken { node, first: port, last: port }) }
 }
 
 /// Checks that the ports of a new node are free.

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use procfs::process::Stat;
+use procfs::process::{Process, Stat, all_processes};
 use procfs::sys::kernel::random::boot_id;
 use procfs::{ProcError, ProcResult};
 use rustix::process::{Pid, PidfdFlags, Signal, getpgid, pidfd_open, pidfd_send_signal};
@@ -29,6 +29,8 @@ use crate::files;
 
 /// Name of the data directory in a node's folder.
 pub(super) const DATA: &str = "data";
+/// The first arguments of each node.
+pub(super) const NODE_ARGUMENTS: [&str; 2] = ["--config", "config.toml"];
 /// Time between two checks whether a process has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -240,7 +242,35 @@ impl NodeProcess {
     }
 }
 
+/// Sends SIGKILL to each node that runs in one of the absolute `folders`, also to one that is not recorded yet. Returns these
+/// processes.
+pub(super) fn kill_all_in(folders: &[PathBuf]) -> Result<Vec<Identity>> {
+    let is_node = |process: &Process| {
+        let has_arguments = |line: Vec<String>| line.windows(2).any(|pair| pair == NODE_ARGUMENTS);
+        process.cwd().is_ok_and(|folder| folders.contains(&folder))
+            && process.cmdline().is_ok_and(has_arguments)
+    };
+    let mut killed = Vec::new();
+    for process in all_processes().into_iter().flatten().flatten().filter(is_node) {
+        killed.extend(Identity::of(process.pid.cast_unsigned())?);
+        send_signal(&process, Signal::KILL);
+    }
+    Ok(killed)
+}
+
+/// Signals `process`, unless it has ended. Its open folder in `/proc` never names a later process with the same id.
+pub(crate) fn send_signal(process: &Process, signal: Signal) {
+    if let Ok(handle) = process.open_relative(".") {
+        pidfd_send_signal(handle, signal).unwrap_or_default();
+    }
+}
+
 impl Identity {
+    /// Whether this process has not ended yet.
+    pub(crate) fn is_running(&self) -> Result<bool> {
+        Ok(Self::of(self.pid)?.as_ref() == Some(self))
+    }
+
     /// Whether the working directory of the process is known to be another one than `folder`. A process that is
     /// ending has none.
     fn runs_outside(&self, folder: &Path) -> bool {
@@ -276,12 +306,12 @@ impl Identity {
 }
 
 fn stat(pid: u32) -> ProcResult<Stat> {
-    procfs::process::Process::new(pid.cast_signed())?.stat()
+    Process::new(pid.cast_signed())?.stat()
 }
 
 /// A killed process becomes a zombie (`Z`) when its first thread ends, but its other threads may
 /// still hold ports and files. So it counts as ended only if no other thread remains.
-const fn has_ended(stat: &Stat) -> bool {
+pub(crate) const fn has_ended(stat: &Stat) -> bool {
     matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1
 }
 

@@ -18,7 +18,7 @@ use super::process::{Identity, NodeProcess};
 use crate::error::{CliError, Result};
 
 /// Time between two requests to a node that is not ready.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const ASK_EVERY: Duration = Duration::from_millis(20);
 /// How many characters of an unknown answer are shown.
 const SHOWN_MAX: usize = 200;
 

@@ -56,7 +56,7 @@ impl Slot {
         self.appends += 1;
         let producer = &self.producers[self.appends % self.producers.len()];
         let begun = Instant::now();
-        producer.send(NewRecord::value(self.value.clone())).await?.delivered().await?;
+        producer.send(NewRecord::value(self.value.clone())).await?.await?;
         let ended = Instant::now();
         Ok(Sample { ended, took: ended - begun })
     }
@@ -150,7 +150,8 @@ impl Load {
     /// Closes the producers.
     pub async fn close(self) {
         for producer in self.slots.into_iter().flat_map(|slot| slot.producers) {
-            producer.close().await;
+            // Each append has waited for its own result.
+            drop(producer.close().await);
         }
     }
 }

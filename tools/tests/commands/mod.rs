@@ -4,6 +4,7 @@ mod audit;
 mod bench;
 mod clients;
 mod deletions;
+mod dev;
 mod examples;
 mod groups;
 mod health;

@@ -90,3 +90,42 @@ fn a_copy_compresses_a_record_that_does_not_fit_otherwise() {
             .eq(values.iter().map(String::as_str))
     );
 }
+
+#[test]
+fn if_end_stores_all_lines_at_that_offset_or_none() {
+    let cluster = Cluster::of(1);
+    cluster.create("accounts", &["--partitions", "2"]);
+    let append = |arguments: &[&str], lines: &[u8]| {
+        let mut producer = cluster.produce_with(&[&["accounts"], arguments].concat());
+        producer.feed(lines);
+        producer.finish()
+    };
+    let at_start = ["--partition", "1", "--if-end", "0", "--batch-records", "1"];
+    assert_eq!(append(&at_start, b"100\n-30\n").1, Some(0));
+
+    let (conflict, exit_code) = append(&at_start, b"-90\n");
+    assert_eq!(
+        (exit_code, &conflict["end"], &conflict["outcome"]),
+        (Some(7), &2.into(), &"not_committed".into())
+    );
+    assert_eq!(append(&["--if-end", "0"], b"").1, Some(2), "it names no partition");
+    let (deleted, _) = append(&["--partition", "1", "--if-end", "2", "--generation", "999"], b"");
+    assert_eq!(deleted["code"], "E3117");
+    // Story: the error said that the lines before the bad one were stored, and advised to send only the rest.
+    let (bad_line, _) = append(&["--partition", "1", "--if-end", "2", "--key-separator", ":"], b"ada:5\n7\n");
+    assert_eq!(bad_line["code"], "E3555");
+    assert_eq!(cluster.consume(&["accounts"]), b"100\n-30\n");
+}
+
+#[test]
+fn if_not_exists_keeps_a_channel_as_it_is() {
+    let cluster = Cluster::of(1);
+    let create =
+        |arguments: &[&str]| cluster.json(&[&["channel", "create", "--if-not-exists"], arguments].concat());
+    assert_eq!(create(&["orders", "--partitions", "2"])["created"], true);
+
+    let again = create(&["orders", "--partitions", "5"]);
+    assert_eq!((&again["created"], &again["partitions"]), (&false.into(), &2.into()));
+    let several = create(&["orders", "mails"]);
+    assert_eq!((&several["created"], &several["existing"]), (&1.into(), &1.into()));
+}

@@ -20,6 +20,7 @@ mod rebalance;
 pub(crate) mod recovery;
 mod recreated;
 pub(crate) mod restored_clients;
+mod rust_client;
 mod settings;
 mod stores;
 mod two_histories;

@@ -24,7 +24,7 @@ async fn create(client: &Client, start_offset: Option<Offset>) {
     let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     let start = start_offset.map_or(ChannelStart::Continue, ChannelStart::At);
     let options = ChannelOptions { start, ..ChannelOptions::default() };
-    client.create_channel_with(new, options).await.unwrap();
+    client.admin().create_channel_with(new, options).await.unwrap();
 }
 
 /// Writes `values` in batches of ten, so that a consumer can stop between them.
@@ -33,11 +33,11 @@ async fn write(client: &Client, values: &[String]) {
     let producer = client.producer(CHANNEL, options).await.unwrap();
     for batch in values.chunks(10) {
         for value in batch {
-            producer.send(NewRecord::value(value.clone())).await.unwrap();
+            drop(producer.send(NewRecord::value(value.clone())).await.unwrap());
         }
-        producer.flush().await;
+        producer.flush().await.unwrap();
     }
-    assert_eq!(producer.close().await.records(), u64::try_from(values.len()).unwrap());
+    assert_eq!(producer.close().await.unwrap().records(), u64::try_from(values.len()).unwrap());
 }
 
 fn values(generation: &str, count: u32) -> Vec<String> {
@@ -82,7 +82,7 @@ fn consumers_receive_every_record_of_a_channel_that_was_created_again() {
             client.set_cursor(CHANNEL, log, &name, position).await.unwrap();
             positions.push((position, name));
         }
-        client.delete_channel(CHANNEL, None).await.unwrap();
+        client.admin().delete_channel(CHANNEL, None).await.unwrap();
         create(&client, None).await;
         let log = client.log(CHANNEL, 0).await.unwrap();
 
@@ -117,7 +117,7 @@ fn a_channel_with_a_start_offset_of_0_restarts_its_offsets() {
         let client = client(&cluster);
         create(&client, None).await;
         write(&client, &values("old", 100)).await;
-        client.delete_channel(CHANNEL, None).await.unwrap();
+        client.admin().delete_channel(CHANNEL, None).await.unwrap();
         cluster.json(&["channel", "create", CHANNEL, "--start-offset", "0"]);
         write(&client, &values("new", 50)).await;
         let log = client.log(CHANNEL, 0).await.unwrap();
@@ -155,9 +155,9 @@ fn running_clients_do_not_take_a_channel_of_a_new_cluster_for_theirs() {
         let new = client(&cluster);
         assert_eq!(new.log("debug", 0).await.unwrap(), log);
         let debug = new.producer("debug", ProducerOptions::default()).await.unwrap();
-        debug.send(NewRecord::value("noise")).await.unwrap().delivered().await.unwrap();
+        debug.send(NewRecord::value("noise")).await.unwrap().await.unwrap();
 
-        let sent = producer.send(NewRecord::value("order")).await.unwrap().delivered().await;
+        let sent = producer.send(NewRecord::value("order")).await.unwrap().await;
         assert!(matches!(sent, Err(ClientError::ClusterReplaced { .. })), "{sent:?}");
         let read = consumer.poll().await;
         assert!(matches!(read, Err(ClientError::ClusterReplaced { .. })), "{read:?}");

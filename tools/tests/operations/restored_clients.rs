@@ -223,6 +223,6 @@ async fn a_group_gets_commits_for_10_000_partitions() {
             commits.push(protocol::Commit { log: partition.log, offset: 0, metadata });
         }
     }
-    client.add_commits("billing", &commits).await.unwrap();
+    client.admin().add_commits("billing", &commits).await.unwrap();
     assert!(expected.len() == 10_000 && committed(&cluster) == expected);
 }

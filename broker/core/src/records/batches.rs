@@ -21,7 +21,7 @@ use tidelog_wire::batch::{
 use tidelog_wire::ids::{Generation, LogId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
-use tidelog_wire::records::{ControlRecord, Summary, verify};
+use tidelog_wire::records::{ControlRecord, HeaderCondition, Summary, verify};
 
 use super::Records;
 use crate::error::{BrokerError, not_ready};
@@ -122,6 +122,11 @@ impl Checked {
             return Err(BrokerError::InvalidBatch { reason });
         }
         Ok(header.is_transactional())
+    }
+
+    /// What the headers of a valid batch demand of its log.
+    pub(super) fn header_condition(&self) -> Option<HeaderCondition> {
+        self.0.as_ref().ok()?.1.condition
     }
 
     /// Whether it is a valid batch with a header key that is not UTF-8.

@@ -30,7 +30,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::Records;
 use super::batches::validated;
-use super::relay::{Part, PartResult};
+use super::relay::{Part, PartResult, Terms};
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
@@ -66,6 +66,9 @@ pub struct ChannelAppend<'a> {
     pub generation: Option<Generation>,
     /// With it, a repetition within [`IDEMPOTENCY_WINDOW`](tidelog_state::logs::IDEMPOTENCY_WINDOW) stores no record twice.
     pub idempotency_key: Option<&'a [u8]>,
+    /// With it, the records are stored only if their partition ends at this offset. All of them must name the same partition,
+    /// unless the channel has only one. Set `generation` too, because a channel that is created again continues the offsets.
+    pub expected_end: Option<Offset>,
     /// 1 to [`APPENDED_RECORDS_MAX`] records.
     pub records: &'a [NewRecord<'a>],
 }
@@ -104,10 +107,10 @@ impl<'a> NewRecord<'a> {
 }
 
 impl<'a> ChannelAppend<'a> {
-    /// Records for the current generation of `channel`, without an idempotency key.
+    /// Records for the current generation of `channel`, without an idempotency key or a condition.
     #[must_use]
     pub const fn of(channel: &'a str, records: &'a [NewRecord<'a>]) -> Self {
-        Self { channel, generation: None, idempotency_key: None, records }
+        Self { channel, generation: None, idempotency_key: None, expected_end: None, records }
     }
 
     /// About the size of the records as one batch.
@@ -115,6 +118,21 @@ impl<'a> ChannelAppend<'a> {
         let fields = self.records.iter().flat_map(NewRecord::fields);
         let bytes: usize = fields.map(|field| 1 + field.map_or(0, <[u8]>::len)).sum();
         HEADER_BYTES + self.records.len() * RECORD_BYTES_MIN + bytes
+    }
+
+    /// A condition is about one partition. A key would not do, because it moves when the channel gets more partitions.
+    fn check_one_partition(&self, partitions: u32) -> Result<(), BrokerError> {
+        let first = self.records.first().and_then(|record| record.partition);
+        let is_one = first.is_some() && self.records.iter().all(|record| record.partition == first);
+        if self.expected_end.is_none() || partitions == 1 || is_one {
+            return Ok(());
+        }
+        Err(BrokerError::InvalidCondition {
+            reason: format!(
+                "the channel has {partitions} partitions, and the records do not all name the same one"
+            ),
+            next: "set `partition` for each record",
+        })
     }
 
     /// The hashes never change, because a node of another release may get the repetition.
@@ -202,7 +220,8 @@ impl Records<'_> {
                 self.check_parts(&catalogue, generation, &batched).await.map_err(reply)?;
             }
         }
-        let results = self.relay(generation, key, &batched.parts).await;
+        let terms = Terms { key, expected_end: append.expected_end };
+        let results = self.relay(generation, terms, &batched.parts).await;
         summed_up(generation, &batched, results, key.is_some())
     }
 
@@ -229,6 +248,7 @@ impl Records<'_> {
         if let Some(partition) = records.iter().filter_map(|record| record.partition).max() {
             place::group_of(catalogue, LogId { generation, partition })?;
         }
+        append.check_one_partition(channel.partitions())?;
         // The entries for idempotency keys have the apply version of transactions.
         if append.idempotency_key.is_some() && !self.transactions().are_supported() {
             return Err(not_ready!("the use of idempotency keys, which needs all nodes upgraded,"));
@@ -262,7 +282,8 @@ impl Records<'_> {
 
     /// Returns the number of partitions for all attempts with this key. Stores no record.
     async fn reserve_key(self, generation: Generation, key: IdempotencyKey) -> Result<u32, ErrorReply> {
-        match self.relay(generation, Some(key), &[(Partition(0), Bytes::new())]).await.pop() {
+        let terms = Terms { key: Some(key), expected_end: None };
+        match self.relay(generation, terms, &[(Partition(0), Bytes::new())]).await.pop() {
             Some((_, Ok(AppendedPart::Reserved { partitions }))) => Ok(partitions),
             Some((_, Err(error))) if error.retry != Retry::MayHaveCommitted => Err(error),
             Some(_) | None => Err(not_ready!("partition 0, which reserves the idempotency keys,").reply()),
@@ -327,8 +348,7 @@ mod tests {
             ..NewRecord::default()
         };
         let records = &[0, 1].map(record);
-        let append =
-            ChannelAppend { channel: "orders", generation: None, idempotency_key: Some(b"1"), records };
+        let append = ChannelAppend { idempotency_key: Some(b"1"), ..ChannelAppend::of("orders", records) };
         let (key, batched) = (append.key(2), append.batched(2, &[], broker.time()).unwrap());
         assert_eq!(
             key.map(|key| (key.id[0], key.content)),
@@ -336,7 +356,8 @@ mod tests {
             "the hashes never change"
         );
 
-        let mut results = broker.records().relay(generation, key, &batched.parts[1..]).await;
+        let mut results =
+            broker.records().relay(generation, Terms { key, expected_end: None }, &batched.parts[1..]).await;
         results.push((Partition(0), Err(not_ready!("its leader").reply())));
         let error = summed_up(generation, &batched, results, true).unwrap_err();
         assert!(error.retry == Retry::MayHaveCommitted && error.message.contains("[0]"), "{error}");
@@ -362,7 +383,7 @@ mod tests {
             key: (number == 0).then(|| b"k".into()),
             ..NewRecord::default()
         });
-        let append = ChannelAppend { channel: "orders", generation: None, idempotency_key: None, records };
+        let append = ChannelAppend::of("orders", records);
         let error = broker.append_records(append).await.unwrap_err();
         assert!(error.message.starts_with("E2140") && error.message.contains("number 2 first"), "{error}");
     }

@@ -22,13 +22,14 @@ use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::IdempotencyKey;
+use tidelog_messages::protocol::{Condition, IdempotencyKey};
 use tidelog_state::transactions::{Joined, Permit, TransactionRefusal};
 use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::ids::{Generation, GroupId, LogId, ProducerEpoch};
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, ProducerEpoch};
 
 use super::batches::Checked;
 use super::budget::Progress;
+use super::conditions::Freshness;
 use super::produce::{Acknowledged, Append, Submitted};
 use super::retries::{Attempt, Order, Retries};
 use super::{Records, RecordsHandle, unanswered};
@@ -69,11 +70,19 @@ pub struct PartitionBatch<'a> {
     pub partition: i32,
     /// The batch as it has arrived.
     pub records: Bytes,
+    /// What must hold for the log to store it.
+    pub condition: Option<Condition>,
     /// The reason if the front-end refuses the batch. Later batches of its producer must not overtake it.
     pub refusal: Option<BrokerError>,
 }
 
-impl PartitionBatch<'_> {
+impl<'a> PartitionBatch<'a> {
+    /// A batch without a condition.
+    #[must_use]
+    pub const fn new(channel: ChannelRef<'a>, partition: i32, records: Bytes) -> Self {
+        Self { channel, partition, records, condition: None, refusal: None }
+    }
+
     fn attempt(&self) -> Option<Attempt> {
         Attempt::of(self.channel, self.partition, &self.records)
     }
@@ -97,6 +106,7 @@ struct Pending {
     attempt: Option<Attempt>,
     group: Option<GroupId>,
     permit: Option<Box<Permit>>,
+    expected_end: Option<Offset>,
     produced: Produced,
 }
 
@@ -195,7 +205,7 @@ impl ProducePipeline {
     }
 
     /// Sends `records` to the leader, if this node has refused them because it does not lead. If the leader acknowledges
-    /// them, changes their result and returns true. Only for a client that cannot retry.
+    /// them, changes their result and returns true. Only for a Kafka client that cannot retry.
     pub async fn forward(&self, produced: &mut Produced, records: Bytes) -> bool {
         let (Some(log), Some(Err(BrokerError::Propose(error)))) = (produced.log, &produced.result) else {
             return false;
@@ -262,6 +272,7 @@ impl ProducePipeline {
         };
         let (mut checked, mut progress) = (checked.into_iter(), self.progress(batches.len()));
         let (mut pending, mut runs) = (Vec::with_capacity(batches.len()), Runs::default());
+        let mut freshness = if self.cannot_retry() { Freshness::Awaited } else { Freshness::Unchecked };
         for (batch, route) in batches.into_iter().zip(routes) {
             let (checked, attempt) = (route.to_verify().and_then(|_| checked.next()), batch.attempt());
             let (log, target) = match route {
@@ -280,24 +291,33 @@ impl ProducePipeline {
             {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
-            let (group, permit, result) = match target {
+            let produced = Produced { log, result: None, is_behind: false };
+            let mut next = Pending {
+                records: batch.records,
+                attempt,
+                group: None,
+                permit: None,
+                expected_end: None,
+                produced,
+            };
+            match target {
                 Ok((log, group, permit)) => {
-                    let (bytes, batch) =
-                        (checked.as_ref().map(Checked::len), checked.unwrap_or_else(Checked::skipped));
-                    let key = self.key.map(Box::new);
+                    let bytes = checked.as_ref().map(Checked::len);
+                    let checked = checked.unwrap_or_else(Checked::skipped);
+                    let expected_end =
+                        records.expected_end(log, &checked, batch.condition, &mut freshness).await;
                     let append = Append {
                         group: Some(group),
                         permit: permit.clone(),
-                        key,
-                        ..Append::single(log, batch)
+                        key: self.key.map(Box::new),
+                        ..Append::single(log, checked).with_condition(expected_end)
                     };
+                    next = Pending { group: Some(group), permit, expected_end: append.expected_end, ..next };
                     runs.add(&progress, pending.len(), group, append, bytes);
-                    (Some(group), permit, None)
                 }
-                Err(error) => (None, None, Some(Err(error))),
-            };
-            let produced = Produced { log, result, is_behind: false };
-            pending.push(Pending { records: batch.records, attempt, group, permit, produced });
+                Err(error) => next.produced.result = Some(Err(error)),
+            }
+            pending.push(next);
         }
         let mut in_flight = Vec::with_capacity(runs.all.len());
         let to_encrypt = records.encrypts().then(|| runs.all.iter().filter_map(|run| run.bytes).sum());
@@ -526,7 +546,13 @@ impl ProducePipeline {
         let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;
         let bytes = Some(checked.len());
         let (group, permit) = (batch.group, batch.permit.take());
-        let appends = vec![Append { group, resuming, permit, ..Append::single(log, checked) }];
+        let appends = vec![Append {
+            group,
+            resuming,
+            permit,
+            expected_end: batch.expected_end,
+            ..Append::single(log, checked)
+        }];
         Some(self.propose(progress, Run { places: vec![place], appends, bytes }, deadline).await)
     }
 }

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
+use tidelog_engine::seeded;
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{Answer, CopyPurpose, IdempotencyKey, Request, Traffic};
+use tidelog_messages::protocol::{Answer, Condition, CopyPurpose, IdempotencyKey, Request, Traffic};
 use tidelog_node::runtime::{Admission, NodeHandle, Proposals};
 use tidelog_state::command::Command;
 use tidelog_state::outcome::{Outcome, Refusal};
@@ -24,6 +25,7 @@ use super::Records;
 use super::batches::Checked;
 use super::budget::Progress;
 use super::checks::{BatchSource, Destination};
+use super::conditions::Freshness;
 use super::encryption::Encrypted;
 use crate::context::Statuses;
 use crate::effects::{Deadline, Effects, Later};
@@ -73,11 +75,19 @@ impl Records<'_> {
         self.acknowledge(self.submit_run(&mut Progress::single(), [Append::single(log, batch.into())]))
     }
 
-    /// As [`Records::produce`] in a cluster that encrypts, for a batch that is not verified yet.
-    async fn produce_encrypted(self, log: LogId, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
+    /// As [`Records::produce`], for a batch that is not verified yet. It may have a condition, and its cluster may encrypt.
+    async fn produce_unverified(
+        self,
+        log: LogId,
+        batch: Bytes,
+        condition: Option<Condition>,
+    ) -> Later<Result<Acknowledged, BrokerError>> {
         let checked = self.check_native(log, batch.clone()).await;
-        let mut run = [Append::single(log, checked)];
-        self.prepare_encryption(&mut run, batch.len(), self.context.deadline()).await;
+        let expected_end = self.expected_end(log, &checked, condition, &mut Freshness::default()).await;
+        let mut run = [Append::single(log, checked).with_condition(expected_end)];
+        if self.encrypts() {
+            self.prepare_encryption(&mut run, batch.len(), self.context.deadline()).await;
+        }
         let (result, handle) =
             (self.acknowledge(self.submit_run(&mut Progress::single(), run)), self.to_handle());
         Box::pin(async move {
@@ -87,13 +97,16 @@ impl Records<'_> {
         })
     }
 
-    /// Verifies and proposes the batch of a native `Produce` or `Copy`. Complete each call before the next one.
+    /// Verifies and proposes the batch of a native `Produce`, `ProduceIf` or `Copy`. Complete each call before the next one.
     /// The returned future is that of [`Records::produce`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no batch")]
     pub async fn append(self, request: &Request, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
         match *request {
             Request::Produce { log } if self.encrypts() && self.takes_batches(log) => {
-                Box::pin(self.produce_encrypted(log, batch)).await
+                Box::pin(self.produce_unverified(log, batch, None)).await
+            }
+            Request::ProduceIf { log, condition } => {
+                Box::pin(self.produce_unverified(log, batch, Some(condition))).await
             }
             Request::Produce { log } => self.produce(log, self.check_native(log, batch).await),
             Request::Copy { log, base, chain, after, purpose } => {
@@ -243,7 +256,7 @@ impl Records<'_> {
     ) -> Submitted {
         let appends = appends.into_iter().map(|append| (append.log, append));
         self.submit(progress, appends, |to, log, append| {
-            let Append { group, batch, resuming, permit, key, encrypted, .. } = append;
+            let Append { group, batch, resuming, permit, key, expected_end, encrypted, .. } = append;
             if group.is_some_and(|group| group != to.group) {
                 return Err(ProposeError::NoLeader { group: to.group }.into());
             }
@@ -252,11 +265,21 @@ impl Records<'_> {
             let plain = batch.producer().map(|_| batch.bytes().clone());
             let (records, batch) = (u64::from(batch.count()), to.encryptor.stored(batch, encrypted)?);
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
+            let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
+            let is_met_now = |end: &Offset| {
+                seeded!(ConditionAtProposal)
+                    && handle.readers().reader(log).is_some_and(|read| read.end() == *end)
+            };
+            if let Some(end) = expected_end.filter(|end| !is_met_now(end)) {
+                debug_assert!(permit.is_none(), "a batch of a transaction has no condition");
+                let key = key.as_deref().copied();
+                let command = Command::AppendIf { log, append_time, owner, end, key, resumes, batch };
+                return Ok(Prepared { command, records, plain });
+            }
             if let Some(key) = key {
                 let command = Command::AppendOnce { log, append_time, owner, key: *key, batch };
                 return Ok(Prepared { command, records, plain });
             }
-            let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
             let command = match (permit, resumes) {
                 (Some(permit), resumes) => {
                     Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
@@ -376,6 +399,8 @@ pub(super) struct Append {
     pub(super) permit: Option<Box<Permit>>,
     /// That of its request. Such a batch has no producer.
     pub(super) key: Option<Box<IdempotencyKey>>,
+    /// The batch is stored only if its log ends here.
+    pub(super) expected_end: Option<Offset>,
     /// From [`Records::prepare_encryption`].
     pub(super) encrypted: Option<Box<Encrypted>>,
 }
@@ -383,7 +408,24 @@ pub(super) struct Append {
 impl Append {
     /// A batch that needs nothing besides its log.
     pub(super) const fn single(log: LogId, batch: Checked) -> Self {
-        Self { log, group: None, batch, resuming: None, permit: None, key: None, encrypted: None }
+        Self {
+            log,
+            group: None,
+            batch,
+            resuming: None,
+            permit: None,
+            key: None,
+            expected_end: None,
+            encrypted: None,
+        }
+    }
+
+    /// Adds the result of [`Records::expected_end`]. After an error, the proposal refuses the batch.
+    pub(super) fn with_condition(self, expected_end: Result<Option<Offset>, BrokerError>) -> Self {
+        match expected_end {
+            Ok(expected_end) => Self { expected_end, ..self },
+            Err(error) => Self { batch: Checked::refused(error), ..self },
+        }
     }
 }
 

@@ -15,12 +15,12 @@ use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    Answer, AppendRequest, AppendedPart, ErrorReply, IdempotencyKey, Retry, typed,
+    Answer, AppendRequest, AppendedPart, Condition, ErrorReply, IdempotencyKey, Retry, typed,
 };
 use tidelog_state::channels::Channel;
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
-use tidelog_wire::ids::{Generation, LogId, NodeId, Partition};
+use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
 
 use super::Records;
 use super::budget::Progress;
@@ -41,6 +41,13 @@ pub(super) type Part = (Partition, Bytes);
 pub(super) type PartResult = Result<AppendedPart, ErrorReply>;
 type Proposed = Result<AppendedPart, BrokerError>;
 
+/// What decides whether a log stores its part of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    pub(super) key: Option<IdempotencyKey>,
+    pub(super) expected_end: Option<Offset>,
+}
+
 /// The turns for messages to each member.
 #[derive(Debug, Default)]
 pub(super) struct Turns(Mutex<BTreeMap<NodeId, Arc<FairSemaphore>>>);
@@ -56,7 +63,7 @@ impl Records<'_> {
     pub(super) async fn relay(
         self,
         generation: Generation,
-        key: Option<IdempotencyKey>,
+        terms: Terms,
         parts: &[Part],
     ) -> Vec<(Partition, PartResult)> {
         let effects = self.context.effects();
@@ -72,7 +79,7 @@ impl Records<'_> {
             }
             let mut sent = Vec::with_capacity(by_node.len());
             for (node, parts) in &by_node {
-                sent.push(self.send_parts(*node, generation, key, parts));
+                sent.push(self.send_parts(*node, generation, terms, parts));
             }
             let answers = join_all(sent).await;
             let may_repeat = !effects.has_passed(deadline) && !self.context.is_stopping();
@@ -104,17 +111,20 @@ impl Records<'_> {
         self,
         node: NodeId,
         generation: Generation,
-        key: Option<IdempotencyKey>,
+        terms: Terms,
         parts: &[Part],
     ) -> Result<Vec<PartResult>, ErrorReply> {
         if node == self.context.node() {
-            return Box::pin(self.append_parts(generation, key, parts)).await.map_err(|error| error.reply());
+            return Box::pin(self.append_parts(generation, terms, parts))
+                .await
+                .map_err(|error| error.reply());
         }
         let (turns, deadline) = (self.shared.relaying.to(node), self.context.effects().after(RETRIES_MAX));
         let turn = self.context.turn(&turns, deadline).await;
         let _turn = turn.ok_or_else(|| not_ready!("the connection to node {node}").reply())?;
         let batches = parts.iter().map(|(partition, batch)| (*partition, batch.to_vec())).collect();
-        let request = typed::append(AppendRequest { generation, key, batches });
+        let Terms { key, expected_end } = terms;
+        let request = typed::append(AppendRequest { generation, key, expected_end, batches });
         let results = self.forwarder().ask_at_once(node, request).await?;
         if results.len() != parts.len() {
             return Err(BrokerError::NoAnswer { node, what: "Append" }.reply());
@@ -124,7 +134,7 @@ impl Records<'_> {
 
     /// Answers the message of another node.
     pub(crate) async fn answer_append(self, request: AppendRequest) -> Result<Answer, BrokerError> {
-        let AppendRequest { generation, key, batches } = request;
+        let AppendRequest { generation, key, expected_end, batches } = request;
         let parts: Vec<Part> =
             batches.into_iter().map(|(partition, batch)| (partition, batch.into())).collect();
         let channel = self.context.open()?.catalogue().channel_of(generation).map(Channel::partitions);
@@ -132,26 +142,26 @@ impl Records<'_> {
         if channel.is_some_and(|known| parts.iter().any(|(partition, _)| partition.get() >= known)) {
             return Err(not_ready!("a partition that node {} does not know yet", self.context.node()));
         }
-        self.append_parts(generation, key, &parts).await.map(Answer::Appended)
+        self.append_parts(generation, Terms { key, expected_end }, &parts).await.map(Answer::Appended)
     }
 
     /// Appends the parts on this node.
     async fn append_parts(
         self,
         generation: Generation,
-        key: Option<IdempotencyKey>,
+        terms: Terms,
         parts: &[Part],
     ) -> Result<Vec<PartResult>, BrokerError> {
         let first = LogId { generation, partition: Partition(0) };
         self.context.check_log(Operation::Write, first)?;
-        let stored = match key {
+        let stored = match terms.key {
             Some(key) => Some(self.stored_key(first, key).await?),
             None => None,
         };
-        let mut results = self.propose_parts(first, stored, parts).await?;
+        let mut results = self.propose_parts(first, Terms { key: stored, ..terms }, parts).await?;
         let is_reused = |result: &Proposed| matches!(result, Err(BrokerError::KeyReused { .. }));
-        if let Some(key) = key.filter(|_| results.iter().any(is_reused)) {
-            Box::pin(self.repeat_as_first_attempt(first, key, parts, &mut results)).await;
+        if results.iter().any(is_reused) {
+            Box::pin(self.repeat_as_first_attempt(first, terms, parts, &mut results)).await;
         }
         Ok(results.into_iter().map(|result| result.map_err(|error| error.reply())).collect())
     }
@@ -161,10 +171,11 @@ impl Records<'_> {
     async fn repeat_as_first_attempt(
         self,
         first: LogId,
-        key: IdempotencyKey,
+        terms: Terms,
         parts: &[Part],
         results: &mut [Proposed],
     ) {
+        let Some(key) = terms.key else { return };
         self.context.catch_up_catalogue().await;
         let keyed = self.stored_key(first, key).await.unwrap_or(key);
         for key in [key, keyed] {
@@ -172,7 +183,7 @@ impl Records<'_> {
             let refused =
                 parts.iter().cloned().zip(results.iter_mut()).filter(|(_, result)| **result == refusal);
             let (parts, slots): (Vec<_>, Vec<_>) = refused.unzip();
-            let repeated = self.propose_parts(first, Some(key), &parts).await;
+            let repeated = self.propose_parts(first, Terms { key: Some(key), ..terms }, &parts).await;
             for (slot, result) in
                 slots.into_iter().zip(repeated.unwrap_or_else(|error| vec![Err(error); parts.len()]))
             {
@@ -185,10 +196,10 @@ impl Records<'_> {
     async fn propose_parts(
         self,
         first: LogId,
-        key: Option<IdempotencyKey>,
+        terms: Terms,
         parts: &[Part],
     ) -> Result<Vec<Proposed>, BrokerError> {
-        if let (Some(key), [(_, batch)]) = (key, parts)
+        if let (Some(key), [(_, batch)]) = (terms.key, parts)
             && batch.is_empty()
         {
             return Ok(vec![self.propose_key(first, key).await]);
@@ -200,11 +211,12 @@ impl Records<'_> {
             channel: ChannelRef::Uuid(channel.uuid),
             partition: partition.get().cast_signed(),
             records: records.clone(),
+            condition: terms.expected_end.map(Condition::EndsAt),
             refusal: None,
         };
         let batches = parts.iter().map(batch).collect();
         let produced =
-            self.pipeline_with(key).produce(None, batches, self.context.limits().request).await.await;
+            self.pipeline_with(terms.key).produce(None, batches, self.context.limits().request).await.await;
         let late = || Err(BrokerError::NoAnswer { node: self.context.node(), what: "Append" });
         let result = |Produced { result, .. }| {
             let Acknowledged { base_offset, duplicate, .. } = result.unwrap_or_else(late)?;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
-use tidelog_messages::protocol::{Answer, Request};
+use tidelog_messages::protocol::{Answer, Condition, Request};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::LogId;
@@ -95,12 +95,26 @@ pub(super) async fn await_splits(records: Records<'_>, logs: Vec<LogId>) {
     );
 }
 
+/// Catches up with the catalogue, also through an election of the meta group. Returns whether it has.
+pub(super) async fn catch_up_catalogue(records: Records<'_>) -> bool {
+    let effects = records.context.effects();
+    let ready_by = effects.after(NOT_READY_MAX);
+    while !records.context.catch_up_catalogue().await {
+        if effects.has_passed(ready_by) || records.context.is_stopping() {
+            return false;
+        }
+        effects.sleep(PAUSE).await;
+    }
+    true
+}
+
 /// Appends `batch` on the leader of `log`, with the permissions of the client. `None` unless that has acknowledged it.
 pub(super) async fn forward(records: Records<'_>, log: LogId, batch: Bytes) -> Option<Acknowledged> {
     let effects = records.context.effects();
     let ready_by = effects.after(NOT_READY_MAX);
     while !effects.has_passed(ready_by) && !records.context.is_stopping() {
-        match records.forwarder().route(Request::Produce { log }, batch.clone()).await {
+        let request = Request::ProduceIf { log, condition: Condition::InHeaders };
+        match records.forwarder().route(request, batch.clone()).await {
             Ok(Answer::Produced { base_offset, last_offset, chain, append_time, duplicate }) => {
                 return Some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate });
             }

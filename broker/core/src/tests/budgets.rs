@@ -222,9 +222,7 @@ async fn a_user_cannot_create_or_add_all_partitions_of_the_cluster() {
 
 fn request_for(partitions: std::ops::Range<i32>, records: &Bytes) -> Vec<PartitionBatch<'static>> {
     let channel = ChannelRef::Name("orders");
-    partitions
-        .map(|partition| PartitionBatch { channel, partition, records: records.clone(), refusal: None })
-        .collect()
+    partitions.map(|partition| PartitionBatch::new(channel, partition, records.clone())).collect()
 }
 
 /// Story: one user sent more than the disk could take. The node then refused the appends of all users alike.

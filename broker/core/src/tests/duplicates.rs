@@ -77,8 +77,7 @@ async fn other_records_are_no_retry_in_a_transaction() {
     let producer = begin_transaction(&own, "bank", "orders", "paid").await;
     let send = async |value| {
         let records = transactional_batch_of(producer, value);
-        let batch =
-            PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None };
+        let batch = PartitionBatch::new(ChannelRef::Name("orders"), 0, records);
         let transaction = InTransaction { id: "bank", protocol: Protocol::New };
         let produced = own.records().pipeline().produce(Some(transaction), vec![batch], Duration::MAX).await;
         produced.await.remove(0).result.unwrap().map(|acknowledged| acknowledged.duplicate)

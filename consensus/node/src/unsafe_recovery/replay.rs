@@ -57,11 +57,17 @@ impl DryRun {
         if let Command::ExpireKeys { last } = command {
             self.keys.retain(|_, known| known.used > *last);
         }
-        let (Command::AppendOnce { log, owner, key, .. } | Command::ReserveKey { log, owner, key }) = command
+        let (Command::AppendOnce { log, owner, key, .. }
+        | Command::AppendIf { log, owner, key: Some(key), .. }
+        | Command::ReserveKey { log, owner, key }) = command
         else {
             return None;
         };
-        let appends = matches!(command, Command::AppendOnce { .. });
+        let is_stored = self.keys.get(&(*log, *owner, key.id)).is_some_and(|known| known.is_stored);
+        if !is_stored && self.has_conflict(command) {
+            return Some(false);
+        }
+        let appends = !matches!(command, Command::ReserveKey { .. });
         let new = KnownKey { first: *key, used: index, is_stored: false };
         let known = self.keys.entry((*log, *owner, key.id)).or_insert(new);
         let is_same =
@@ -74,6 +80,12 @@ impl DryRun {
         appends.then_some(is_new)
     }
 
+    /// Whether the command is a conditional append, and its log ends elsewhere in this replay.
+    fn has_conflict(&self, command: &Command) -> bool {
+        let Command::AppendIf { log, end, .. } = command else { return false };
+        self.logs.get(log).is_some_and(|(known, ..)| known.state.end != *end)
+    }
+
     /// Replays the entry `index`. Returns `false` if it has written the last frame of a log, which would now end elsewhere,
     /// or if it has an idempotency key and its outcome would contradict the frames.
     #[expect(
@@ -82,11 +94,14 @@ impl DryRun {
     )]
     pub(super) fn matches(&mut self, index: RaftIndex, command: &Command) -> bool {
         let is_new_key = self.follow_keys(index, command);
+        let has_conflict = self.has_conflict(command);
         let (log, batch, resumes) = match command {
             Command::Append { log, batch, .. }
             | Command::AppendOnce { log, batch, .. }
             | Command::Copy { log, batch, .. } => (log, batch, false),
-            Command::AppendAs { log, batch, resumes, .. } => (log, batch, resumes.is_some()),
+            Command::AppendAs { log, batch, resumes, .. } | Command::AppendIf { log, batch, resumes, .. } => {
+                (log, batch, resumes.is_some())
+            }
             Command::Resume { log, batch, .. } => (log, batch, true),
             // Their outcomes depend on the modes of logs, which no frame has.
             Command::Mirror { .. } | Command::Mirrors(LogsCommand::SetModes { .. }) => return false,
@@ -104,6 +119,8 @@ impl DryRun {
                 return false;
             }
             is_new
+        } else if has_conflict {
+            false
         } else if header.producer_id < 0 {
             true
         } else {

@@ -112,6 +112,12 @@ impl Settings {
         self.get(Setting::DeliveryDelay) == Some(&Value::Number(1))
     }
 
+    /// Whether the header `tidelog-expected-offset` of a Kafka client is a condition.
+    #[must_use]
+    pub fn tests_conditions(&self) -> bool {
+        self.get(Setting::ConditionalAppend) == Some(&Value::Number(1))
+    }
+
     /// Whether somebody has stopped the appends. No prefix can have this setting.
     #[must_use]
     pub fn is_read_only(&self) -> bool {

@@ -93,8 +93,22 @@ fn golden() -> Vec<Golden> {
         mirrors::golden(),
         settings::golden(),
         bundles::golden(),
+        golden_of_conditions(),
     ]
     .concat()
+}
+
+fn golden_of_conditions() -> Vec<Golden> {
+    let command = Command::AppendIf {
+        log: LogId { generation: Generation(41), partition: Partition(2) },
+        append_time: TimestampMs(1_000),
+        owner: Owner(7),
+        end: Offset(300),
+        key: Some(IdempotencyKey { id: [5; 16], content: 9, partitions: 3 }),
+        resumes: Some(true),
+        batch: Bytes::from_static(b"a batch as it came"),
+    };
+    vec![case!("format-3", "append-if", command)]
 }
 
 fn golden_of_first_release() -> Vec<Golden> {

@@ -200,6 +200,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
         Command::Append { log: changed, .. }
         | Command::AppendAs { log: changed, .. }
         | Command::AppendOnce { log: changed, .. }
+        | Command::AppendIf { log: changed, .. }
         | Command::AppendInTransaction { log: changed, .. }
         | Command::Resume { log: changed, .. }
         | Command::Copy { log: changed, .. }

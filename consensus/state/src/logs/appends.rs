@@ -164,10 +164,14 @@ impl DataMachine {
 
     /// Applies one append. With `resumes`, it has the oldest batch that a producer still waits for. If the log has
     /// certainly never had the producer, that batch must begin at sequence 0 all the same.
+    ///
+    /// With `expected_end`, a new batch is stored only if the log ends there. That test comes last, because the first attempt
+    /// of a duplicate has moved the end. A refused batch uses no sequence number, so no later batch can confirm it.
     pub(crate) fn append(
         &mut self,
         log: LogId,
         resumes: Option<bool>,
+        expected_end: Option<Offset>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
@@ -176,9 +180,12 @@ impl DataMachine {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
-        match opened.inside_transaction(&next).or_else(|| opened.known(log, &self.producers, &next, resumes))
-        {
-            Some(known) => Ok(known),
+        let conflict = expected_end.and_then(|expected| opened.refuse_other_end(expected));
+        let known =
+            opened.inside_transaction(&next).or_else(|| opened.known(log, &self.producers, &next, resumes));
+        let decided = if seeded!(ConditionBeforeDuplicate) { conflict.or(known) } else { known.or(conflict) };
+        match decided {
+            Some(outcome) => Ok(outcome),
             None => self.append_one(log, next),
         }
     }
@@ -353,6 +360,12 @@ impl OpenedLog {
             return SequenceCheck::Append;
         }
         verdict
+    }
+
+    /// The refusal of a conditional append, unless the log ends at `expected`.
+    fn refuse_other_end(&self, expected: Offset) -> Option<Outcome> {
+        let end = self.writer.state().end;
+        (end != expected).then_some(Outcome::Refused(Refusal::Conflict { expected, end }))
     }
 
     /// The refusal of a plain batch whose producer has an open transaction.

@@ -154,7 +154,7 @@ impl DataMachine {
         })
     }
 
-    /// Appends a batch, unless the log has one for this key.
+    /// Appends a batch, unless the log has one for this key, or ends elsewhere than at `expected_end`.
     ///
     /// # Errors
     /// This replica cannot write. The entry was not applied, and the key is as it was.
@@ -163,6 +163,7 @@ impl DataMachine {
         log: LogId,
         owner: Owner,
         key: IdempotencyKey,
+        expected_end: Option<Offset>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         if !self.is_open(log) {
@@ -180,7 +181,7 @@ impl DataMachine {
             Some(Stored { base_offset, last_offset, chain, append_time }) => {
                 Outcome::Appended { base_offset, last_offset, chain, append_time, duplicate: true }
             }
-            None => self.append(log, None, append)?,
+            None => self.append(log, None, expected_end, append)?,
         };
         if let Outcome::Appended { base_offset, last_offset, chain, append_time, .. } = outcome {
             let stored = Some(Stored { base_offset, last_offset, chain, append_time });

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod bundles;
+mod conditions;
 mod cursors;
 pub(crate) mod idempotency;
 mod log_starts;

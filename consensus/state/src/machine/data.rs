@@ -261,16 +261,23 @@ impl DataMachine {
     pub(super) fn apply(&mut self, at: EntryId, command: Command) -> Result<Outcome, ApplyError> {
         match command {
             Command::Append { log, append_time, batch } => {
-                self.append(log, None, Append { at, append_time, owner: None, batch })
+                self.append(log, None, None, Append { at, append_time, owner: None, batch })
             }
             Command::Resume { log, append_time, inherited, batch } => {
-                self.append(log, Some(inherited), Append { at, append_time, owner: None, batch })
+                self.append(log, Some(inherited), None, Append { at, append_time, owner: None, batch })
             }
             Command::AppendAs { log, append_time, owner, resumes, batch } => {
-                self.append(log, resumes, Append { at, append_time, owner: Some(owner), batch })
+                self.append(log, resumes, None, Append { at, append_time, owner: Some(owner), batch })
             }
             Command::AppendOnce { log, append_time, owner, key, batch } => {
-                self.append_once(log, owner, key, Append { at, append_time, owner: Some(owner), batch })
+                self.append_once(log, owner, key, None, Append { at, append_time, owner: Some(owner), batch })
+            }
+            Command::AppendIf { log, append_time, owner, end, key, resumes, batch } => {
+                let append = Append { at, append_time, owner: Some(owner), batch };
+                match key {
+                    Some(key) => self.append_once(log, owner, key, Some(end), append),
+                    None => self.append(log, resumes, Some(end), append),
+                }
             }
             Command::Bundle { appends, batches } => self.apply_bundle(at, &appends, batches),
             Command::ReserveKey { log, owner, key } => Ok(self.reserve_key(at, log, owner, key)),

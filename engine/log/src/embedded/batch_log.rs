@@ -148,6 +148,28 @@ impl BatchLog {
         appended
     }
 
+    /// As [`BatchLog::append`], if the log ends at `expected`. Otherwise the inner error is its end. Batches that wait for
+    /// their sync count as a part of the log.
+    pub(crate) fn append_if(
+        &self,
+        expected: Offset,
+        batch: &Batch,
+        now: TimestampMs,
+    ) -> Result<Result<Appended, Offset>, EmbeddedError> {
+        let appended = {
+            let mut state = self.state();
+            let _fencing = self.fences_on_panic();
+            let end = state.writer.state().end;
+            // A fenced log does not know its end, and the write reports that.
+            if end != expected && !state.writer.is_fenced() {
+                return Ok(Err(end));
+            }
+            self.write(&mut state, batch, now)
+        };
+        self.run_callbacks();
+        appended.map(Ok)
+    }
+
     /// Appends several batches in order, without waiting for the disk: see [`BatchLog::append`].
     /// One write serves all batches that go into the same segment.
     ///

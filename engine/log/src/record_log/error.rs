@@ -43,6 +43,12 @@ pub enum Error {
         bytes_max: usize,
         records_max: u32,
     },
+    /// The log does not end where a conditional append has expected. Nothing was appended.
+    #[error(
+        "E0253 the log ends at offset {end}, but the append expects {expected}; nothing was appended: read the \
+         log up to its end, and decide again"
+    )]
+    Conflict { expected: u64, end: u64 },
     /// The group cannot be encoded. Nothing was appended.
     #[error(transparent)]
     Encode(#[from] BuildError),

@@ -285,6 +285,7 @@ proptest! {
             body[at] = byte;
             let batch = around(Codec::Snappy, count, &compress::raw_snappy(&body));
             let expected = read(&batch).ok().map(|read| Summary {
+                condition: None,
                 latest: read.iter().map(|record| TimestampMs(record.0)).max(),
                 earliest: read.iter().map(|record| record.0).filter(|time| *time != -1).min().map(TimestampMs),
                 keyless: (0..).zip(&read).filter(|(_, record)| record.1.is_none()).map(|(at, _)| at).collect(),

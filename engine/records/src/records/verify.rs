@@ -9,6 +9,7 @@
 //! - An lz4 body is exactly one complete frame of independent blocks.
 //! - A gzip body is exactly one member.
 
+use super::condition::{EXPECTED_OFFSET, HeaderCondition};
 use super::{LOG_APPEND_TIME, RecordsError, compress, varint};
 use crate::batch::{AnyBatch, Codec};
 use crate::ids::TimestampMs;
@@ -40,6 +41,8 @@ pub struct Summary {
     pub latest_delivery: Option<TimestampMs>,
     /// The number of the first record in which that header is malformed.
     pub malformed_delivery: Option<u32>,
+    /// What the headers [`EXPECTED_OFFSET`] demand, if a record has one.
+    pub condition: Option<HeaderCondition>,
     /// Decompressed size of all records in bytes.
     pub bytes: usize,
 }
@@ -67,6 +70,7 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         binary_header_key: None,
         latest_delivery: None,
         malformed_delivery: None,
+        condition: None,
         bytes: body.len(),
     };
     let (mut rest, mut delta_before) = (body.as_ref(), -1);
@@ -92,6 +96,9 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         if fields.has_binary_header_key {
             summary.binary_header_key.get_or_insert(record);
         }
+        if fields.has_expected_offset {
+            summary.condition = HeaderCondition::with_record(summary.condition, record, fields.headers);
+        }
         match fields.deliver_at {
             Some(None) => _ = summary.malformed_delivery.get_or_insert(record),
             time => summary.latest_delivery = summary.latest_delivery.max(time.flatten()),
@@ -116,6 +123,7 @@ pub(super) struct Fields<'a> {
     /// The key and the value of each header, with their lengths.
     pub(super) headers: &'a [u8],
     has_binary_header_key: bool,
+    has_expected_offset: bool,
 }
 
 /// Removes one record. Fails with the name of the malformed field.
@@ -128,6 +136,7 @@ pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'stati
     take_sized(&mut record).ok_or("value")?;
     let count = take_int(&mut record).and_then(|count| usize::try_from(count).ok());
     let (mut has_binary_header_key, mut deliver_at, headers) = (false, None, record);
+    let mut has_expected_offset = false;
     for _ in 0..count.filter(|count| *count <= limits::RECORD_HEADERS_MAX).ok_or("header count")? {
         let key = take_sized(&mut record).flatten().ok_or("header key")?;
         has_binary_header_key |= std::str::from_utf8(key).is_err();
@@ -135,11 +144,20 @@ pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'stati
         if key == DELIVER_AT.as_bytes() {
             deliver_at = Some(value.and_then(decimal_time));
         }
+        has_expected_offset |= key == EXPECTED_OFFSET.as_bytes();
     }
     if !record.is_empty() {
         return Err("extra bytes after the headers");
     }
-    Ok(Fields { time_delta, offset_delta, key, deliver_at, headers, has_binary_header_key })
+    Ok(Fields {
+        time_delta,
+        offset_delta,
+        key,
+        deliver_at,
+        headers,
+        has_binary_header_key,
+        has_expected_offset,
+    })
 }
 
 /// Reads 1 to 18 digits, which cannot overflow.

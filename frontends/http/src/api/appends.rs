@@ -3,6 +3,7 @@
 //! Not here: partitions, quotas and idempotency keys ([`tidelog_broker::Broker::append_records`]).
 
 mod batch;
+mod if_match;
 
 use std::borrow::Cow;
 
@@ -21,14 +22,21 @@ use super::requests::{ChannelPath, Encoding, HeaderBody, RecordBody};
 use crate::operations;
 use crate::problem::Problem;
 pub(super) use batch::BatchBody;
+use if_match::{IF_MATCH, IfMatch};
 
 const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 const KEY_BYTES_MAX: usize = 255;
 
-pub(super) const HEADERS: &[(&str, &str)] = &[(
-    IDEMPOTENCY_KEY,
-    "1 to 255 bytes, such as a UUID. For 10 minutes, a repetition stores no record twice and gets the same offsets.",
-)];
+pub(super) const HEADERS: &[(&str, &str)] = &[
+    (
+        IDEMPOTENCY_KEY,
+        "1 to 255 bytes, such as a UUID. For 10 minutes, a repetition stores no record twice and gets the same offsets.",
+    ),
+    (
+        IF_MATCH,
+        "The offset at which the partition must end, in quotes: `\"END\"`, or `\"GENERATION:END\"`. Otherwise nothing is stored.",
+    ),
+];
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct RawQuery {
@@ -144,7 +152,9 @@ async fn append(
     if call.headers.get("content-encoding").is_some_and(|encoding| encoding != "identity") {
         return Err(Problem::malformed("it has a `Content-Encoding`, but the node decompresses no body"));
     }
-    operations::append(&call.caller, ChannelAppend { channel, generation, idempotency_key, records }).await
+    let IfMatch { generation, expected_end } = IfMatch::read(&call.headers, generation)?;
+    let append = ChannelAppend { channel, generation, idempotency_key, expected_end, records };
+    operations::append(&call.caller, append).await
 }
 
 fn single(appended: &AppendedRecords) -> Result<Response, Problem> {

@@ -15,6 +15,7 @@ const ABOUT: &str = "Any node answers for the whole cluster. A number that is nu
 const REFUSED: &str = "Nothing was done. 400, 408, 413, 415: the request is malformed, slow or large. 401: it needs a \
                        login. 403: a permission is missing, or the request comes from another site. 404: it names \
                        something unknown. 409: the channel exists, or was created again. 421: Host is unknown. \
+                       412: the partition ends at another offset than If-Match names. \
                        422: the Idempotency-Key belongs to other records. 429: \
                        too many logins, event streams or waiting requests.";
 

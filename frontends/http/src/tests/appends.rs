@@ -130,3 +130,51 @@ async fn the_large_bodies_of_one_user_leave_memory_for_those_of_others() {
         open.push(socket);
     }
 }
+
+#[tokio::test]
+async fn if_match_stores_records_only_at_the_end_that_it_names() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    let client = served.client();
+    let generation = create(&client, 1).await;
+    let first = client.with("If-Match: \"0\"").with("Idempotency-Key: sale-1");
+    assert_eq!(parsed(&first.send("POST", RAW, b"first").await)["offset"], 0);
+
+    let late = client.with("If-Match: \"0\"").send("POST", RAW, b"late").await;
+    assert_eq!((late.refusal().as_str(), &parsed(&late)["end"]), ("412 E2184", &json!(1)));
+    assert_eq!(parsed(&first.send("POST", RAW, b"first").await)["duplicate"], true);
+
+    let two = json!({ "records": [{ "value": "second" }, { "value": "third" }] });
+    client.with(&format!("If-Match: {generation}:1")).ok("POST", BATCH, two).await;
+    assert_eq!(stored(&client).await.len(), 3);
+}
+
+#[tokio::test]
+async fn a_condition_that_is_not_clear_stores_nothing() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    let client = served.client();
+    let deleted = create(&client, 2).await;
+    client.ok("DELETE", &format!("{CHANNEL}?generation={deleted}"), Value::Null).await;
+    let current = create(&client, 2).await;
+    let raw = format!("{RAW}?partition=0");
+
+    for tag in ["", "*", "W/\"0\"", "\"0\", \"1\"", "\"0", "-1", "+0", "0:", "1:0:0", "99999999999999999999"]
+    {
+        let answer = client.with(&format!("If-Match: {tag}")).send("POST", &raw, b"x").await;
+        assert_eq!(answer.refusal(), "400 E2185", "{tag}");
+    }
+    let at_start = client.with("If-Match: 0");
+    assert_eq!(at_start.with("If-Match: 1").send("POST", &raw, b"x").await.refusal(), "400 E2185");
+    assert_eq!(at_start.send("POST", &format!("{RAW}?key=id"), b"x").await.refusal(), "400 E2185");
+    assert_eq!(client.with("If-None-Match: *").send("POST", &raw, b"x").await.refusal(), "400 E2185");
+    let outdated = client.with(&format!("If-Match: \"{deleted}:0\""));
+    assert_eq!(outdated.send("POST", &raw, b"x").await.refusal(), "409 E2105");
+    assert_eq!(
+        outdated.send("POST", &format!("{raw}&generation={current}"), b"x").await.refusal(),
+        "400 E2185"
+    );
+    assert_eq!(stored(&client).await.len(), 0);
+
+    assert_eq!(parsed(&at_start.send("POST", &raw, b"x").await)["offset"], 0);
+}

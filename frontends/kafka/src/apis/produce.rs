@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, InTransaction, Later, PartitionBatch, Produced};
 use tidelog_messages::kafka::{
-    BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceData, TopicProduceResponse,
+    BatchIndexAndErrorMessage, ErrorCode, MIRROR_CLIENT_ID, PartitionProduceData, PartitionProduceResponse,
+    ProduceRequest, ProduceResponse, RequestHeader, TopicProduceData, TopicProduceResponse,
 };
+use tidelog_messages::protocol::Condition;
 use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
 
 use super::transactions::protocol;
@@ -43,10 +44,14 @@ struct Asked {
 /// node must take, for a request with `acks=0` that a quota may have held beyond a change of the leader.
 pub(super) async fn begin(
     client: &Arc<Client>,
-    version: i16,
+    header: &RequestHeader,
     request: ProduceRequest,
     forwards: bool,
 ) -> Later<ProduceResponse> {
+    let version = header.version;
+    // Any client may take this id. That gives it nothing, because it could also leave out its conditions.
+    let is_copy = header.client_id.as_deref() == Some(MIRROR_CLIENT_ID);
+    let condition = (!is_copy).then_some(Condition::InHeaders);
     let ProduceRequest { transactional_id, acks, timeout_ms, topic_data } = request;
     if acks == ACKS_NONE {
         client.pipeline.client_cannot_retry();
@@ -62,7 +67,7 @@ pub(super) async fn begin(
             let is_too_new = version < ZSTD_FROM && codec(&records) == Some(Codec::Zstd.number());
             let reason = bad_acks.or(is_too_new.then_some("zstd needs version 7 of produce requests"));
             let refusal = reason.map(|reason| BrokerError::InvalidBatch { reason: reason.to_owned() });
-            PartitionBatch { channel, partition: data.index, records, refusal }
+            PartitionBatch { channel, partition: data.index, records, condition, refusal }
         })
     });
     let batches: Vec<_> = batches.collect();
@@ -197,10 +202,11 @@ fn codec(records: &[u8]) -> Option<u16> {
     records.get(ATTRIBUTES_AT).map(|attributes| u16::from(attributes & CODEC_MASK))
 }
 
-/// The first error in a response, if any.
+/// The first error in a response, if any. A conflict does not count: it is a normal result of a condition.
 pub(super) fn first_error(response: &ProduceResponse) -> Option<String> {
     let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    let mut failed = partitions.filter(|partition| partition.error_code != ErrorCode::NONE);
+    let is_error = |code| code != ErrorCode::NONE && code != ErrorCode::OFFSET_OUT_OF_RANGE;
+    let mut failed = partitions.filter(|partition| is_error(partition.error_code));
     let PartitionProduceResponse { error_code, error_message, .. } = failed.next()?;
     Some(error_message.clone().unwrap_or_else(|| format!("{error_code:?}")))
 }
@@ -214,4 +220,21 @@ fn refused(topics: Vec<TopicProduceData>, error_code: ErrorCode) -> ProduceRespo
         partition_responses: topic.partition_data.iter().map(|data| partition(data.index)).collect(),
     };
     ProduceResponse { responses: topics.into_iter().map(topic).collect(), ..ProduceResponse::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: with `acks=0`, a conflict closed the connection. So records for other channels behind it were lost.
+    #[test]
+    fn a_conflict_is_no_reason_to_close_a_connection() {
+        let response = |error_code| {
+            let partition_data = vec![PartitionProduceData::default()];
+            refused(vec![TopicProduceData { partition_data, ..TopicProduceData::default() }], error_code)
+        };
+
+        assert_eq!(first_error(&response(ErrorCode::OFFSET_OUT_OF_RANGE)), None);
+        assert!(first_error(&response(ErrorCode::NOT_LEADER_OR_FOLLOWER)).is_some());
+    }
 }

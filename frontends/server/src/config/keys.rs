@@ -269,7 +269,7 @@ settings! {
     scrub_busy_percent: u64 = "scrub.busy_percent", "5", Number { min: 1, max: 100 };
     #[doc = "Size at which a segment is sealed, for channels that this node creates. Their settings can change it."]
     segment_bytes: u64 = "segment_bytes", "128MiB", Bytes { min: 64 << 10, max: 4 << 30 };
-    #[doc = "Size of the file that the node keeps on each of its disks, and gives up when that disk is full. Checkpoints and deletions then need this space. Lower it only for a short-lived node, such as that of a test."]
+    #[doc = "Size of the file that the node keeps on each of its disks, and gives up when that disk is full. Checkpoints and deletions then need this space. With less than twice as much free space, the node refuses appends. Lower it only for a short-lived node, such as that of a test."]
     reserve_bytes: u64 = "disk_reserve", "32MiB", Bytes { min: 1 << 20, max: 32 << 20 };
     #[doc = "Object store for a copy of all segments and checkpoints, from which `tidelog restore` restores a lost cluster: `s3://BUCKET/FOLDER`, `az://CONTAINER/FOLDER`, `gs://BUCKET/FOLDER` or `file:///DIRECTORY`. Credentials come from the environment. It is a cluster setting. Empty: no archive."]
     archive_url: Option<String> = "archive.url", "", Optional(STORE_URL);

@@ -28,7 +28,7 @@ pub(super) type Layer = BTreeMap<String, Text>;
 /// Variables with our prefix that are not keys of the server: those of the command line client and
 /// of tests.
 fn foreign_variable(rest: &str) -> bool {
-    rest == "PROFILE" || rest == "CONFIG" || rest.starts_with("TEST_")
+    ["PROFILE", "CONFIG", "URL", "HTTP_URL"].contains(&rest) || rest.starts_with("TEST_")
 }
 
 /// Variables that Kubernetes sets in every pod for a service whose name begins with `tidelog`. For

@@ -90,6 +90,7 @@ pub(super) fn tuning(settings: &Settings, memory: MemoryLimit) -> NodeTuning {
         },
         raft_log: EngineLogOptions { prefill_bytes: settings.prefill_bytes, ..fitted.raft_log },
         reserve_bytes: settings.reserve_bytes,
+        free_bytes_min: 2 * settings.reserve_bytes,
         apply_version_max: apply_version_max(settings),
         leader_delay: Duration::from_secs(settings.leader_delay_seconds),
         retention_pause: Duration::from_millis(settings.maintenance_interval_ms),

@@ -11,11 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidelog_kafka_client::{Connection, Fault, Properties, Security};
-use tidelog_messages::kafka::{ApiKey, ApiVersion, Request, Response};
+use tidelog_messages::kafka::{ApiKey, ApiVersion, MIRROR_CLIENT_ID, Request, Response};
 use tidelog_mirror::source::{Link, SourceError, Sources, check_name};
-
-/// The source shows this name in its logs, and can give it a quota.
-const CLIENT_ID: &str = "tidelog-mirror";
 
 /// The folder of the sources. It need not exist.
 #[derive(Debug)]
@@ -51,7 +48,7 @@ impl SourceFiles {
         let (security, mut attempts) = (Arc::new(security), Vec::new());
         for server in servers {
             let security = Arc::clone(&security);
-            attempts.push(async move { Connection::open(&server, CLIENT_ID, &security).await });
+            attempts.push(async move { Connection::open(&server, MIRROR_CLIENT_ID, &security).await });
         }
         match tidelog_tls::first_success(attempts).await {
             Ok(connection) => Ok(Box::new(TcpLink { name: name.to_owned(), connection })),

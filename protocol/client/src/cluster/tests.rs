@@ -65,7 +65,7 @@ fn the_newest_generation_wins_in_any_order_of_answers() {
 #[tokio::test]
 async fn the_batch_limit_of_the_nodes_holds_while_none_is_linked() {
     let fake = FakeCluster::start().await;
-    let cluster = Cluster::new(fake.profile.clone(), ClientOptions::default()).unwrap();
+    let cluster = crate::Client::new(fake.profile.clone(), ClientOptions::default()).unwrap().cluster;
     let link = cluster.link(NodeId(0), Instant::now() + Duration::from_secs(10)).await.unwrap();
     cluster.suspect(NodeId(0));
     assert!(!cluster.is_linked());
@@ -99,7 +99,7 @@ fn a_channel_is_not_missing_before_a_majority_had_time_to_answer() {
 #[tokio::test]
 async fn partitions_of_a_group_that_was_split_get_different_leaders() {
     let fake = FakeCluster::start().await;
-    let cluster = Cluster::new(fake.profile, ClientOptions::default()).unwrap();
+    let cluster = crate::Client::new(fake.profile, ClientOptions::default()).unwrap().cluster;
     let (mut before, after) = (metadata(&[Some(1), Some(1)]), metadata(&[Some(1), None]));
     before.channels[0].partitions[1].group = GroupId(1);
     let [kept, moved] = [0, 1].map(|number| before.channels[0].partitions[number].log);

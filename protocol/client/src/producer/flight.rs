@@ -5,18 +5,18 @@ use std::sync::Arc;
 use tidelog_messages::protocol::{AnswerFrame, Retry};
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuildError, Pushed};
+use tidelog_wire::records::{BatchBuilder, Pushed};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{Delivered, Queued, QueuedRecord};
+use super::{Delivered, Queued, QueuedRecord, Reporter};
 use crate::clock;
 use crate::error::ClientError;
 use crate::link::{Awaited, Link};
 
 /// Callers that wait for the result of a batch.
 pub(super) struct Waiters {
-    outcomes: Vec<oneshot::Sender<Result<Delivered, ClientError>>>,
+    reporters: Vec<Reporter>,
     flushes: Vec<oneshot::Sender<()>>,
     /// Share of the producer's buffer, released with the result.
     permit: Option<OwnedSemaphorePermit>,
@@ -26,7 +26,7 @@ pub(super) struct Waiters {
 
 impl Waiters {
     const fn new() -> Self {
-        Self { outcomes: Vec::new(), flushes: Vec::new(), permit: None, bytes: 0 }
+        Self { reporters: Vec::new(), flushes: Vec::new(), permit: None, bytes: 0 }
     }
 
     pub(super) fn flush(&mut self, done: oneshot::Sender<()>) {
@@ -35,17 +35,16 @@ impl Waiters {
 
     /// Reports the position of each record to its caller.
     pub(super) fn deliver(self, partition: u32, base: Offset, append_time: TimestampMs) {
-        for (number, outcome) in (0..).zip(self.outcomes) {
-            // The caller may have dropped its delivery.
-            drop(outcome.send(Ok(Delivered { partition, offset: base.plus(number), append_time })));
+        for (number, reporter) in (0..).zip(self.reporters) {
+            reporter.report(Ok(Delivered { partition, offset: base.plus(number), append_time }));
         }
         finish(self.flushes);
     }
 
     /// Reports the error to the caller of each record.
     pub(super) fn fail(self, error: &ClientError) {
-        for outcome in self.outcomes {
-            drop(outcome.send(Err(error.clone())));
+        for reporter in self.reporters {
+            reporter.report(Err(error.clone()));
         }
         finish(self.flushes);
     }
@@ -74,12 +73,12 @@ impl Open {
 
     /// Adds a record. Returns it if the batch is full. Fails it if it cannot be sent.
     pub(super) fn take(&mut self, queued: QueuedRecord) -> Option<QueuedRecord> {
-        match self.push(&queued) {
+        match queued.record.push_to(&mut self.builder, clock::now()) {
             Ok(Pushed::Full) => Some(queued),
             Ok(Pushed::Taken) => {
-                let QueuedRecord { bytes, permit, outcome, record: _ } = queued;
+                let QueuedRecord { bytes, permit, reporter, record: _ } = queued;
                 self.waiters.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
-                self.waiters.outcomes.push(outcome);
+                self.waiters.reporters.push(reporter);
                 match &mut self.waiters.permit {
                     Some(whole) => whole.merge(permit),
                     none @ None => *none = Some(permit),
@@ -87,16 +86,10 @@ impl Open {
                 None
             }
             Err(error) => {
-                drop(queued.outcome.send(Err(error.into())));
+                queued.reporter.report(Err(error.into()));
                 None
             }
         }
-    }
-
-    fn push(&mut self, queued: &QueuedRecord) -> Result<Pushed, BuildError> {
-        let record = &queued.record;
-        let time = record.timestamp.unwrap_or_else(clock::now);
-        self.builder.push(time, record.key.as_deref(), record.value.as_deref(), &record.headers())
     }
 }
 
@@ -155,7 +148,7 @@ impl Flight {
 /// Fails a queued record because an earlier one failed. Completes a flush.
 pub(super) fn refuse(queued: Queued, cause: &ClientError) {
     match queued {
-        Queued::Record(record) => drop(record.outcome.send(Err(earlier_failed(cause)))),
+        Queued::Record(record) => record.reporter.report(Err(earlier_failed(cause))),
         Queued::Flush(done) => finish(vec![done]),
     }
 }
@@ -169,7 +162,7 @@ fn may_have(cause: &ClientError) -> ClientError {
 }
 
 /// Sequence number after a batch. 0 follows `i32::MAX`.
-pub(super) fn sequence_after(first: i32, count: u32) -> i32 {
+pub(crate) fn sequence_after(first: i32, count: u32) -> i32 {
     let next = (i64::from(first) + i64::from(count)) & i64::from(i32::MAX);
     i32::try_from(next).unwrap_or_default()
 }

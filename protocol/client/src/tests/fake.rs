@@ -323,7 +323,8 @@ impl Node {
                 state.next_producer += 1;
                 plain(Ok(Answer::Producer { id: ProducerId(state.next_producer), epoch: 0 }))
             }
-            Request::Produce { .. } => self.produce(frame.payload.clone()),
+            // Tests script each conflict as a fault.
+            Request::Produce { .. } | Request::ProduceIf { .. } => self.produce(frame.payload.clone()),
             Request::Fetch(fetch) => self.fetch(fetch),
             Request::OffsetAt { at, any_replica, .. } => {
                 let state = self.state.lock().unwrap();

@@ -41,7 +41,7 @@ async fn a_batch_that_is_answered_late_is_sent_once() {
     eventually_async("three rounds", async || cluster.with(|state| state.looked) >= looked + 9).await;
     cluster.with(|state| state.withheld.send_replace(false));
     all_delivered(deliveries).await;
-    let summary = producer.close().await;
+    let summary = producer.close().await.unwrap();
     assert_eq!((summary.records(), summary.retries()), (40, 0));
 }
 
@@ -123,7 +123,7 @@ async fn the_first_record_has_the_full_delivery_timeout() {
     let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
     (0..3).for_each(|node| cluster.kill(node));
     let delivery = producer.send(NewRecord::value("flight 0")).await.unwrap();
-    let mut delivered = Box::pin(delivery.delivered());
+    let mut delivered = Box::pin(delivery);
     timeout(2 * request_timeout, &mut delivered).await.unwrap_err();
     (0..3).for_each(|node| cluster.revive(node));
     assert_eq!(delivered.await.unwrap().offset, Offset(0));

@@ -28,12 +28,12 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Subscription;
 use super::job::{Job, jobs_of};
-use crate::admin::unexpected;
+use crate::admin::ITEMS_PER_REQUEST_MAX;
 use crate::client::MISSING;
 use crate::cluster::CallError;
 use crate::error::ClientError;
 use crate::link::Lane;
-use crate::queues::ITEMS_PER_REQUEST_MAX;
+use crate::requests::unexpected;
 
 /// Longest wait of a probe at its node.
 const PROBE_WAIT: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Appends that one node passes to another for a client that knows neither batches nor leaders.
+//! The conditions of appends, and appends that one node passes to another for a client that knows neither batches nor leaders.
 
 use bincode::{Decode, Encode};
 use tidelog_wire::encode_struct;
@@ -17,6 +17,16 @@ pub struct IdempotencyKey {
 
 encode_struct!(IdempotencyKey { id, content, partitions });
 
+/// What must hold for a log to store a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Condition {
+    /// The log ends at this offset.
+    EndsAt(Offset),
+    /// Each record gets the offset in its header [`EXPECTED_OFFSET`](tidelog_wire::records::EXPECTED_OFFSET), if the channel
+    /// has the setting `conditional.append.enable`. Each batch of a Kafka client has this condition.
+    InHeaders,
+}
+
 /// The parts of a request whose logs one node leads.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AppendRequest {
@@ -24,6 +34,8 @@ pub struct AppendRequest {
     pub generation: Generation,
     /// The key of the request, if it has one.
     pub key: Option<IdempotencyKey>,
+    /// The offset at which the log must end, for a conditional append.
+    pub expected_end: Option<Offset>,
     /// A batch for each of some partitions. A single empty one only reserves the key.
     pub batches: Vec<(Partition, Vec<u8>)>,
 }

@@ -110,6 +110,8 @@ enum_table! {
         NotSubscribed => "the share group does not subscribe to the channel",
         /// An earlier request had the same idempotency key, but other records.
         KeyReused => "the idempotency key belongs to another request",
+        /// A conditional append has `expected` another `end` of the partition.
+        Conflict { expected: Offset, end: Offset } => "the partition ends at another offset",
     }
 
     /// A short description of the cause. It does not say whether the request took effect, unlike

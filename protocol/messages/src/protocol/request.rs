@@ -4,7 +4,7 @@ use bincode::{Decode, Encode};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
 
 use super::access::AccessRequest;
-use super::appends::AppendRequest;
+use super::appends::{AppendRequest, Condition};
 use super::backup::{BackupStep, BarrierStep, CopyKeysRequest};
 use super::balance::BalanceRequest;
 use super::consumers::ConsumerRequest;
@@ -136,6 +136,8 @@ pub enum Request {
     CopyKeys(CopyKeysRequest),
     /// Shows or changes the cluster settings.
     Config(ConfigRequest),
+    /// As `Produce`, but the log stores the batch only if the condition holds.
+    ProduceIf { log: LogId, condition: Condition },
 }
 
 /// Most channels in one request.
@@ -241,7 +243,7 @@ impl Request {
             Self::DeleteChannel { .. } => "DeleteChannel",
             Self::Trim { .. } => "Trim",
             Self::InitProducer => "InitProducer",
-            Self::Produce { .. } => "Produce",
+            Self::Produce { .. } | Self::ProduceIf { .. } => "Produce",
             Self::Fetch(_) => "Fetch",
             Self::OffsetAt { .. } => "OffsetAt",
             Self::NodeStatus { .. } => "NodeStatus",
@@ -294,6 +296,7 @@ impl Request {
             | Self::DeleteChannel { .. }
             | Self::Trim { .. }
             | Self::Produce { .. }
+            | Self::ProduceIf { .. }
             | Self::TransferLeader { .. }
             | Self::ConfigureChannel { .. }
             | Self::DrainNode { .. }
@@ -358,7 +361,10 @@ impl Request {
         !changes_channel
             && !matches!(
                 self,
-                Self::Produce { .. } | Self::Append(_) | Self::Queues(QueueRequest::Settle { .. })
+                Self::Produce { .. }
+                    | Self::ProduceIf { .. }
+                    | Self::Append(_)
+                    | Self::Queues(QueueRequest::Settle { .. })
             )
     }
 
@@ -374,15 +380,20 @@ impl Request {
         )
     }
 
+    /// Whether the request appends its payload to a log.
+    #[must_use]
+    pub const fn appends_batch(&self) -> bool {
+        matches!(self, Self::Produce { .. } | Self::ProduceIf { .. } | Self::Copy { .. })
+    }
+
     /// Whether the request needs a payload. All other requests must have none.
     #[must_use]
     pub const fn takes_payload(&self) -> bool {
-        matches!(
-            self,
-            Self::Produce { .. }
-                | Self::Copy { .. }
-                | Self::Echo { .. }
-                | Self::Queues(QueueRequest::Restore { .. } | QueueRequest::WriteLetters { .. })
-        )
+        self.appends_batch()
+            || matches!(
+                self,
+                Self::Echo { .. }
+                    | Self::Queues(QueueRequest::Restore { .. } | QueueRequest::WriteLetters { .. })
+            )
     }
 }

@@ -138,7 +138,7 @@ impl World<'_> {
 
     async fn incarnations(&self) -> Result<BTreeMap<u64, Incarnation>> {
         retry("lists its nodes", async || {
-            let info = self.site.client.cluster().await.map_err(|error| error.to_string())?;
+            let info = self.site.client.admin().cluster().await.map_err(|error| error.to_string())?;
             let all = info.nodes.iter().map(|node| (node.info.node.get(), node.incarnation));
             info.current.then(|| all.collect()).ok_or_else(|| "no majority".to_owned())
         })

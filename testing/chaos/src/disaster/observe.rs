@@ -34,11 +34,11 @@ impl Site {
             let defaults = self.settings(&format!("{prefix}*")).await?;
             facts.extend(defaults.into_iter().map(|(name, value)| (Fact::Default(prefix, name), value)));
         }
-        for acl in retry("lists its permissions", async || self.client.acls().await).await? {
+        for acl in retry("lists its permissions", async || self.client.admin().acls().await).await? {
             let fact = Fact::Rule(acl.key());
             facts.insert(fact, Operation::list_text(&acl.operations));
         }
-        for user in retry("lists its users", async || self.client.users().await).await? {
+        for user in retry("lists its users", async || self.client.admin().users().await).await? {
             let mut accepted = "no known password";
             for (_, password) in passwords.iter().filter(|(of, _)| *of == user) {
                 if self.kafka.accepts(&user, password).await? {
@@ -53,7 +53,7 @@ impl Site {
 
     /// The settings of the test that a channel has.
     async fn settings(&self, channel: &str) -> Result<BTreeMap<String, String>> {
-        let all = retry("returns settings", async || self.client.settings(channel).await).await?;
+        let all = retry("returns settings", async || self.client.admin().settings(channel).await).await?;
         let own = all
             .into_iter()
             .filter(|setting| setting.is_set && SETTINGS.iter().any(|(_, name, _)| *name == setting.name));

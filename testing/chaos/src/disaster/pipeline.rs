@@ -82,7 +82,7 @@ impl Pipeline {
             key: Some(self.kafka.marker.into()),
             ..NewRecord::value(result(reader, log.partition, offset))
         };
-        self.results.send(record).await?.delivered().await?;
+        self.results.send(record).await?.await?;
         *self.done.borrow_mut().entry(reader).or_default() += 1;
         Ok(())
     }
@@ -142,7 +142,7 @@ impl World<'_> {
             .await?;
         self.create(RESULTS, PARTITIONS, &[]).await?;
         let (client, kafka) = (self.site.client.clone(), self.site.kafka.clone());
-        retry("subscribes", async || client.subscribe(QUEUE, TASKS, &[]).await).await?;
+        retry("subscribes", async || client.admin().subscribe(QUEUE, TASKS, &[]).await).await?;
         let (logs, (end, done, is_over)) = (self.logs_of(TASKS).await?, Default::default());
         let results = client.producer(RESULTS, ProducerOptions::default()).await?;
         let pipeline = Pipeline { client, kafka, results, logs, end, done, is_over };

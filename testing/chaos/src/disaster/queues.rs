@@ -101,7 +101,7 @@ fn settings() -> Vec<(String, String)> {
 pub(super) async fn queues_of(client: &Client, group: &str, channel: &str) -> Result<Vec<QueueInfo>> {
     retry("describes a share group", async || {
         let info = client.channel(channel).await.map_err(|error| error.to_string())?;
-        let found = client.share_group(group).await.map_err(|error| error.to_string())?;
+        let found = client.admin().share_group(group).await.map_err(|error| error.to_string())?;
         let mut queues = found.map(|found| found.queues).unwrap_or_default();
         queues.retain(|queue| queue.log.generation == info.generation);
         if queues.len() == info.partitions.len() {
@@ -118,7 +118,7 @@ impl Shop {
         let due = delay_ms.map(|delay| now_ms() + i64::from(delay));
         let record = NewRecord { partition: Some(partition), ..NewRecord::value(MARKER) };
         let record = due.map_or(record.clone(), |due| record.deliver_at(TimestampMs(due)));
-        let offset = self.producer.send(record).await?.delivered().await?.offset;
+        let offset = self.producer.send(record).await?.await?.offset;
         // A worker may have been faster.
         let mut fates = self.fates.borrow_mut();
         let fate = fates.entry((partition, offset.get())).or_default();
@@ -218,14 +218,15 @@ impl World<'_> {
         let producer = client.producer(CHANNEL, ProducerOptions::default()).await?;
         let (fates, phase, is_over) = Default::default();
         let mut shop = Shop { client: client.clone(), producer, fates, phase, is_over };
-        let configure = async || client.configure_share_group(BUSY, settings(), Vec::new()).await;
+        let configure = async || client.admin().configure_share_group(BUSY, settings(), Vec::new()).await;
         retry("configures a share group", configure).await?;
-        retry("subscribes", async || client.subscribe(BUSY, CHANNEL, &[]).await).await?;
+        retry("subscribes", async || client.admin().subscribe(BUSY, CHANNEL, &[]).await).await?;
         for partition in [0, 1, 1] {
             shop.append(partition, None).await?;
         }
-        retry("subscribes", async || client.subscribe(IDLE, CHANNEL, &[]).await).await?;
+        retry("subscribes", async || client.admin().subscribe(IDLE, CHANNEL, &[]).await).await?;
         let add = async || match client
+            .admin()
             .configure_channel(CHANNEL, Some(PARTITIONS), Vec::new(), Vec::new())
             .await
         {

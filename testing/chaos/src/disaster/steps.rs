@@ -283,7 +283,7 @@ impl World<'_> {
         let generation = retry("creates a channel", async || {
             let new = NewChannel { name: name.to_owned(), partitions, replicas, segment_bytes: None };
             let options = ChannelOptions { settings: settings.clone(), ..ChannelOptions::default() };
-            match client.create_channel_with(new, options).await {
+            match client.admin().create_channel_with(new, options).await {
                 Ok((generation, _)) => Ok(generation),
                 // An earlier attempt may have created it.
                 Err(error) => match client.channel(name).await {
@@ -326,7 +326,7 @@ impl World<'_> {
         self.history.note(&format!("delete {name}"));
         let client = &self.site.client;
         retry("deletes a channel", async || {
-            match client.delete_channel(name, Some(channel.generation)).await {
+            match client.admin().delete_channel(name, Some(channel.generation)).await {
                 Ok(_) => Ok(()),
                 // An earlier attempt may have deleted it.
                 Err(_) if matches!(client.channel(name).await, Err(ClientError::UnknownChannel { .. })) => {
@@ -346,7 +346,7 @@ impl World<'_> {
         self.history.note(&format!("give {name} {count} partitions"));
         let (client, partitions) = (&self.site.client, u32::try_from(count).unwrap_or_default());
         retry("adds a partition", async || {
-            match client.configure_channel(name, Some(partitions), Vec::new(), Vec::new()).await {
+            match client.admin().configure_channel(name, Some(partitions), Vec::new(), Vec::new()).await {
                 Err(_) if client.channel(name).await.is_ok_and(|it| it.partitions.len() == count) => Ok(()),
                 done => done,
             }
@@ -382,7 +382,7 @@ impl World<'_> {
         let set = Vec::from_iter(value.map(|value| (setting.to_owned(), value)));
         let client = &self.site.client;
         retry("changes a setting", async || {
-            client.configure_channel(name, None, set.clone(), reset.clone()).await
+            client.admin().configure_channel(name, None, set.clone(), reset.clone()).await
         })
         .await
     }
@@ -401,7 +401,7 @@ impl World<'_> {
         let to = self.random_offset(log).min(self.random_offset(log));
         self.history.used(Feature::Trims);
         self.history.note(&format!("trim {channel} ({log}) to {to}"));
-        retry("trims a log", async || self.site.client.trim(channel, log, Offset(to)).await).await?;
+        retry("trims a log", async || self.site.client.admin().trim(channel, log, Offset(to)).await).await?;
         if let Some(log) = self.model.log_mut(log) {
             log.start = to;
         }
@@ -450,7 +450,7 @@ impl World<'_> {
                     || matches!(it, Fact::Rule(key) if key.effect == Effect::Allow && key.principal.to_string() == principal)
             };
             self.model.now.facts.retain(|fact, _| !is_of_user(fact));
-            return retry("removes a user", async || self.site.client.remove_user(user).await).await;
+            return retry("removes a user", async || self.site.client.admin().remove_user(user).await).await;
         }
         let password = format!("password-{}", self.unique());
         self.history.used(Feature::Access);
@@ -473,7 +473,11 @@ impl World<'_> {
         self.model.now.facts.extend(is_new.then(|| (fact, Operation::list_text(&acl.operations))));
         let client = &self.site.client;
         retry("changes a permission", async || {
-            if is_new { client.add_rule(acl.clone()).await } else { client.withdraw(acl.clone()).await }
+            if is_new {
+                client.admin().add_rule(acl.clone()).await
+            } else {
+                client.admin().withdraw(acl.clone()).await
+            }
         })
         .await
     }

@@ -64,7 +64,7 @@ pub(crate) async fn run(
     cluster.end(&[AWAY], ProcessSignal::Kill).await?;
     logs.clear();
     for name in &names {
-        client.delete_channel(name, None).await?;
+        client.admin().delete_channel(name, None).await?;
         logs.push((create(&client, name).await?, fill(&client, name, SMALL_BYTES, 3).await?));
     }
     let end = fill(&client, LARGE, bytes, 4).await?;
@@ -148,8 +148,8 @@ async fn have(
             for (most, now) in most.iter_mut().zip(watch(cluster)) {
                 *most = now.max(*most);
             }
-            let theirs = client.chain_at(NodeId(0), log, end).await.ok();
-            let ours = client.chain_at(NodeId(node), log, end).await.ok();
+            let theirs = client.admin().chain_at(NodeId(0), log, end).await.ok();
+            let ours = client.admin().chain_at(NodeId(node), log, end).await.ok();
             if ours.is_none() || ours != theirs {
                 return Err(format!("it lacks log {log} up to {end}"));
             }

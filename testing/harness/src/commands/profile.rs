@@ -117,6 +117,11 @@ impl Profile {
         Producer::start(self.command(&arguments))
     }
 
+    /// Starts `tidelog produce` with these arguments.
+    pub fn produce_with(&self, arguments: &[&str]) -> Producer {
+        Producer::start(self.command(&[&["produce", "--json"], arguments].concat()))
+    }
+
     /// Sends `lines` to a channel. All of them must be acknowledged.
     #[track_caller]
     pub fn send(&self, channel: &str, lines: &[u8]) -> Value {
@@ -130,7 +135,7 @@ impl Profile {
     /// Runs `produce` with these arguments. All `lines` must be acknowledged.
     #[track_caller]
     pub fn send_with(&self, arguments: &[&str], lines: &[u8]) {
-        let mut producer = Producer::start(self.command(&[&["produce", "--json"], arguments].concat()));
+        let mut producer = self.produce_with(arguments);
         producer.feed(lines);
         let (summary, exit_code) = producer.finish();
         assert_eq!(exit_code, Some(0), "{summary}");

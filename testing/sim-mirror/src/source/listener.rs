@@ -98,7 +98,7 @@ impl Listener {
 
     /// The response of the handlers. `None` if they close the connection.
     pub(super) async fn ask_handlers(&self, version: i16, request: &Request) -> Option<Response> {
-        let frame = without_size(kafka::encode_request(version, 0, None, request));
+        let frame = without_size(kafka::encode_request(version, 0, Some(kafka::MIRROR_CLIENT_ID), request));
         let frame = self.handlers.answer(frame).await.ok()??;
         let decoded = kafka::decode_response(request.api(), version, frame);
         assert!(decoded.is_ok(), "a node sends only valid responses: {decoded:?}");

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
-use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
+use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, EXPECTED_OFFSET};
 
 use super::Context;
 use crate::chance::Chance;
@@ -26,6 +26,8 @@ pub(super) struct Shape {
     pub(super) due_near: Option<TimestampMs>,
     /// Each record has it in a header and in its value, and some in their keys.
     marker: Option<Marker>,
+    /// The first record names this offset in a header. Some of the others name theirs.
+    pub(super) expected: Option<Offset>,
 }
 
 impl Shape {
@@ -38,6 +40,7 @@ impl Shape {
             has_tags: queues.has_filters(),
             due_near: queues.has_delays.then_some(context.wall),
             marker: context.oracles.encryption.marker,
+            expected: None,
         }
     }
 }
@@ -79,6 +82,14 @@ pub(super) fn transactional(producer: ProducerStamp, shape: Shape, chance: &mut 
     Some(build(producer, 2, shape, time, chance)?.in_transaction())
 }
 
+/// As [`batch`], for a conditional append. It has up to three records.
+#[must_use]
+pub(super) fn conditional(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<Batch> {
+    // Sequence numbers repeat after a conflict.
+    let time = TimestampMs(TIME_MS + chance.below(1 << 30).cast_signed());
+    build(producer, 3, shape, time, chance)
+}
+
 /// As [`batch`], for the intruder. The checkers know these by their time.
 #[must_use]
 pub(super) fn forged(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<Batch> {
@@ -100,13 +111,13 @@ pub(super) fn reusing(producer: ProducerStamp, shape: Shape, chance: &mut Chance
 fn build(
     producer: ProducerStamp,
     records_max: u64,
-    Shape { has_keys, has_tags, due_near, marker }: Shape,
+    Shape { has_keys, has_tags, due_near, marker, expected }: Shape,
     time: TimestampMs,
     chance: &mut Chance,
 ) -> Option<Batch> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let words_max = if !has_keys && chance.one_in(20) { 40 } else { 6 };
-    for _ in 0..chance.between(1, records_max) {
+    for number in 0..chance.between(1, records_max) {
         let key = has_keys.then(|| key(marker, chance));
         let mut value =
             chance.draw().to_le_bytes().repeat(usize::try_from(chance.between(1, words_max)).ok()?);
@@ -121,7 +132,10 @@ fn build(
         });
         let tag = tag.map(|tag| (b"tag".as_slice(), Some(tag.as_bytes())));
         let marked = marker.map(|marker| (marker.as_slice(), None));
-        let headers: Vec<_> = tag.into_iter().chain(header).chain(marked).collect();
+        let offset = expected.filter(|_| number == 0 || chance.one_in(2));
+        let offset = offset.map(|first| first.plus(number).get().to_string());
+        let condition = offset.as_ref().map(|offset| (EXPECTED_OFFSET.as_bytes(), Some(offset.as_bytes())));
+        let headers: Vec<_> = tag.into_iter().chain(header).chain(marked).chain(condition).collect();
         // A batch of six small records is never full.
         let _taken = builder.push(time, key.as_deref(), value, &headers).ok()?;
     }

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `producer` | an idempotent producer with up to five requests in flight |
 //! | `poster` | repeats appends with idempotency keys, as a client of HTTP does |
+//! | `appender` | appends only if a log ends at an expected offset |
 //! | `reader` | reads logs from any replica |
 //! | `transactor` | a transactional producer, with either protocol; may commit offsets, too |
 //! | `auditor` | reads committed records and offsets |
@@ -23,6 +24,7 @@
 //! | `intruder` | a user who forges batches, and fills the tables of producers and transactional ids |
 
 mod admin;
+pub(crate) mod appender;
 mod auditor;
 mod batches;
 mod bookmarks;
@@ -48,18 +50,20 @@ use std::fmt::Debug;
 
 use tidelog_messages::protocol::{ChannelInfo, ChannelState};
 use tidelog_state::machine::TableSizes;
-use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
+use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
 
 use self::connections::Connections;
 use self::protocol::{Call, ClientId, Request, Response, channel_name};
 use crate::chance::Chance;
 use crate::coverage::Coverage;
+use crate::oracle::broker::conditions::Expectation;
 use crate::oracle::{Oracles, Violation};
 use crate::schedule::Micros;
 use crate::settings::Settings;
 use crate::world::{Event, World};
 use admin::Admin;
 use admin::spare::Spare;
+use appender::{APPENDER, Appender};
 use auditor::Auditor;
 use bookmarks::Bookmarks;
 use configurator::Configurator;
@@ -151,6 +155,18 @@ impl Context<'_> {
         let logs: Vec<_> = active.partitions.iter().map(|found| (found.log, found.leader)).collect();
         self.chance.pick(&logs)
     }
+
+    /// The committed end of a log, and an offset for a condition. Most are that end, and some are near it.
+    fn expectation(&mut self, log: LogId) -> Expectation {
+        let known = &self.oracles.continuation;
+        let known_end = known.end(log).max(known.first(log).unwrap_or_default());
+        let expected = match self.chance.below(8) {
+            0 => Offset(known_end.get().saturating_sub(self.chance.between(1, 3))),
+            1 => known_end.plus(self.chance.between(1, 6)),
+            _ => known_end,
+        };
+        Expectation { log, expected, known_end }
+    }
 }
 
 impl Clients {
@@ -206,6 +222,9 @@ impl Clients {
         }
         if settings.posts() {
             clients.all.insert(POSTER, (Box::<Poster>::default(), chance.fork(POSTER.0)));
+        }
+        if settings.has_conditions() {
+            clients.all.insert(APPENDER, (Box::<Appender>::default(), chance.fork(APPENDER.0)));
         }
         clients
     }

@@ -1,7 +1,7 @@
 //! A client of HTTP. It repeats each append with its idempotency key through random nodes, also after a success.
 //!
 //! A request has two records, which often go to different partitions. Sometimes the client sends other records with a key
-//! that it has used.
+//! that it has used. In a run with conditions, half of the requests name one partition and the offset at which it must end.
 
 use bytes::Bytes;
 use tidelog_broker::{AppendedRecords, Broker, ChannelAppend, NewRecord};
@@ -16,6 +16,7 @@ use super::protocol::{Call, ClientId, Request, Response};
 use super::{Client, Context};
 use crate::coverage::Seen;
 use crate::oracle::Violation;
+use crate::oracle::broker::conditions::Expectation;
 use crate::schedule::Micros;
 
 pub(super) const POSTER: ClientId = ClientId(999);
@@ -30,6 +31,7 @@ pub(crate) struct Post {
     records: [(Vec<u8>, Vec<u8>); 2],
     /// The logs must know the key up to this time.
     pub(crate) known_until: Micros,
+    pub(crate) condition: Option<Expectation>,
 }
 
 impl Post {
@@ -48,6 +50,7 @@ impl Post {
 
     pub(super) async fn execute(&self, broker: &Broker) -> Result<AppendedRecords, ErrorReply> {
         let records = self.records.each_ref().map(|(key, value)| NewRecord {
+            partition: self.condition.map(|condition| condition.log.partition),
             time: Some(TimestampMs(TIME_MS)),
             key: Some(key.as_slice().into()),
             value: Some(value.as_slice().into()),
@@ -59,6 +62,7 @@ impl Post {
                 channel,
                 generation,
                 idempotency_key: Some(&key),
+                expected_end: self.condition.map(|condition| condition.expected),
                 records: &records,
             })
             .await
@@ -102,8 +106,11 @@ impl Client for Poster {
             let (key, records) = (context.chance.draw(), new_records(context));
             // The monotonic clock of a node may run fast.
             let known_until = context.now.after(window / 2);
-            let post =
-                Post { channel: channel.name, generation: channel.generation, key, records, known_until };
+            let is_conditional = context.settings.has_conditions() && context.chance.one_in(2);
+            let target = if is_conditional { context.any_log(Some(&channel)) } else { None };
+            let condition = target.map(|(log, _)| context.expectation(log));
+            let generation = channel.generation;
+            let post = Post { channel: channel.name, generation, key, records, known_until, condition };
             for _ in 0..context.chance.between(1, 2) {
                 context.send(None, Request::Post(post.clone()));
             }

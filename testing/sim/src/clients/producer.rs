@@ -376,12 +376,12 @@ impl Queue {
 }
 
 /// A producer gives a batch up after this time, well before a log may forget the producer.
-fn delivery_timeout(settings: &Settings) -> u64 {
+pub(super) fn delivery_timeout(settings: &Settings) -> u64 {
     (settings.expiry_micros / 2).min(DELIVERY_MICROS_MAX)
 }
 
 /// Reports an acknowledged batch to all checkers that use acknowledgements.
-fn record(
+pub(super) fn record(
     log: LogId,
     name: BatchName,
     content: u64,

@@ -16,6 +16,7 @@ use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd;
 
+use super::appender::Attempt;
 use super::poster::Post;
 
 /// The user whose permission comes and goes. All other clients are administrators.
@@ -56,6 +57,7 @@ pub(crate) enum Request {
         topic: Topic,
         batches: Vec<(u32, Bytes)>,
     },
+    AppendIf(Attempt),
     Post(Post),
     /// Without an offset, reads from the log start.
     Fetch {

@@ -19,7 +19,7 @@ use tidelog_messages::kafka::{
     ErrorCode, HeartbeatRequest, MemberIdentity, OffsetCommitRequest, OffsetCommitRequestPartition,
     OffsetCommitRequestTopic, OffsetFetchRequestGroup,
 };
-use tidelog_messages::protocol::{ChannelStart, FetchRequest, OffsetSpec};
+use tidelog_messages::protocol::{ChannelStart, Condition, FetchRequest, OffsetSpec};
 use tidelog_node::runtime::Clock;
 use tidelog_wire::ids::{LogId, Offset};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -65,6 +65,8 @@ pub(super) async fn serve(
                 if intruder::is_its_own(&call) { (&intruding, &forging) } else { (&broker, &pipeline) };
             let response = if let Request::Produce { topic, batches } = &call.request {
                 produce(pipeline, topic, batches).await
+            } else if let Request::AppendIf(attempt) = &call.request {
+                Box::pin(attempt.execute(broker, pipeline)).await
             } else if let Request::Transaction(TransactionRequest::Produce(writer, writes)) = &call.request {
                 serve_transactions::produce(pipeline, writer, writes).await
             } else {
@@ -113,6 +115,8 @@ fn administrator_for(broker: &Broker, call: &Call) -> Option<Arc<Broker>> {
 async fn wait_for_quota(meter: &Meter, request: &Request) {
     let bytes = if let Request::Produce { batches, .. } = request {
         batches.iter().map(|(_, batch)| batch.len()).sum()
+    } else if let Request::AppendIf(attempt) = request {
+        attempt.batch.bytes().len()
     } else if let Request::Transaction(TransactionRequest::Produce(_, writes)) = request {
         writes.iter().map(|write| write.batch.bytes().len()).sum()
     } else {
@@ -138,6 +142,7 @@ async fn produce(
         channel,
         partition: partition.cast_signed(),
         records: records.clone(),
+        condition: Some(Condition::InHeaders),
         refusal: None,
     };
     let batches = batches.iter().map(batch).collect();
@@ -207,7 +212,9 @@ async fn execute(
         Request::Queue(group, request) => {
             return Box::pin(serve_queues::execute(broker, share_session, call.client, group, request)).await;
         }
-        Request::Produce { .. } => unreachable!("the pipeline of the connection takes them"),
+        Request::Produce { .. } | Request::AppendIf(_) => {
+            unreachable!("the pipeline of the connection takes them")
+        }
     }
     Ok(Response::Done)
 }

@@ -26,6 +26,7 @@ pub(super) async fn produce(
         channel: ChannelRef::Uuid(write.channel),
         partition: write.log.partition.get().cast_signed(),
         records: write.batch.bytes().clone(),
+        condition: None,
         refusal: None,
     };
     if writer.reuses_sequences {

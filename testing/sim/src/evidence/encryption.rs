@@ -25,6 +25,7 @@ pub(super) const fn batch_of(command: &mut Command) -> Option<(LogId, &mut Bytes
         | Command::Resume { log, batch, .. }
         | Command::AppendAs { log, batch, .. }
         | Command::AppendOnce { log, batch, .. }
+        | Command::AppendIf { log, batch, .. }
         | Command::AppendInTransaction { log, batch, .. } => Some((*log, batch)),
         _ => None,
     }

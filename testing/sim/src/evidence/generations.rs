@@ -38,6 +38,7 @@ impl World {
             | Command::Resume { log, .. }
             | Command::AppendAs { log, .. }
             | Command::AppendOnce { log, .. }
+            | Command::AppendIf { log, .. }
             | Command::AppendInTransaction { log, .. } = *command
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
@@ -55,6 +56,7 @@ impl World {
                     | Command::Resume { log, batch, .. }
                     | Command::AppendAs { log, batch, .. }
                     | Command::AppendOnce { log, batch, .. }
+                    | Command::AppendIf { log, batch, .. }
                     | Command::AppendInTransaction { log, batch, .. },
                 ),
                 Outcome::Appended { base_offset, duplicate, append_time, .. },
@@ -65,11 +67,16 @@ impl World {
                         Seen::Resumed,
                         u64::from(matches!(
                             command,
-                            Some(Command::Resume { .. } | Command::AppendAs { resumes: Some(_), .. })
+                            Some(
+                                Command::Resume { .. }
+                                    | Command::AppendAs { resumes: Some(_), .. }
+                                    | Command::AppendIf { resumes: Some(_), .. }
+                            )
                         )),
                     );
                     let producer = BatchHeader::parse(batch).map_or(-1, |header| header.producer_id);
                     self.oracles.delivery.stored(ProducerId(producer), content(batch));
+                    self.oracles.conditions.appended(*log, *base_offset, content(batch))?;
                     self.oracles.idempotency.appended(
                         *log,
                         *base_offset,

@@ -4,6 +4,7 @@
 //! The nodes report each step before they act on it, and the simulation calls these functions in that
 //! order. They do not change the simulated cluster.
 
+mod conditions;
 mod coverage;
 mod encryption;
 mod generations;

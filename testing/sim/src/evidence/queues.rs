@@ -63,6 +63,7 @@ impl World {
                 | Command::Resume { log, batch, .. }
                 | Command::AppendAs { log, batch, .. }
                 | Command::AppendOnce { log, batch, .. }
+                | Command::AppendIf { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => match (queues.has_letters(*log), duplicate) {

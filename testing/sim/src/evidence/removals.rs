@@ -30,6 +30,7 @@ impl World {
             Request::Transaction(TransactionRequest::Produce(_, writes)) => {
                 writes.iter().for_each(|write| checker.arrived(content(write.batch.bytes()), now));
             }
+            Request::AppendIf(attempt) => checker.arrived(attempt.terms.content, now),
             Request::Post(post) => {
                 post.batches().iter().for_each(|batch| checker.arrived(content(batch), now));
             }
@@ -53,6 +54,7 @@ impl World {
                 | Command::Resume { log, batch, .. }
                 | Command::AppendAs { log, batch, .. }
                 | Command::AppendOnce { log, batch, .. }
+                | Command::AppendIf { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, last_offset, append_time, duplicate: false, .. },
             ) => {
@@ -108,7 +110,12 @@ impl World {
             (
                 MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } },
                 Outcome::Noted,
-            ) => (Subject::Channel(*generation), set, reset),
+            ) => {
+                if set.get(Setting::ConditionalAppend).is_some() {
+                    self.oracles.conditions.enabled(*generation);
+                }
+                (Subject::Channel(*generation), set, reset)
+            }
             (MetaCommand::ChangeDefaults { prefix, set, reset }, Outcome::Noted) => {
                 (Subject::Prefix(prefix.clone()), set, reset)
             }

@@ -51,6 +51,7 @@ impl World {
     pub(crate) fn record_served(&mut self, call: Arc<Call>) {
         let (began, mut logs) = (self.schedule.now(), Vec::new());
         self.record_arrival(&call.request);
+        self.record_condition(&call.request);
         match &call.request {
             Request::Produce { topic, batches } => {
                 let generation = match topic {
@@ -162,6 +163,7 @@ impl World {
         if let Request::Queue(group, request) = &call.request {
             self.record_queue_response(call, served.began, group, request, response)?;
         }
+        self.record_verdict(&call.request, response)?;
         match (&call.request, response) {
             (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
             (Request::Group(group, request), _) => self.record_group(&served, group, request, response)?,

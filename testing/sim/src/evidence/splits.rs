@@ -44,6 +44,7 @@ impl World {
                 | Command::Resume { log, .. }
                 | Command::AppendAs { log, .. }
                 | Command::AppendOnce { log, .. }
+                | Command::AppendIf { log, .. }
                 | Command::AppendInTransaction { log, .. },
                 _,
             ) => self.oracles.splits.changed(*log, group)?,

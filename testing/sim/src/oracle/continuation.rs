@@ -15,6 +15,8 @@ use super::{Result, holds};
 #[derive(Debug, Default)]
 pub(crate) struct Continuation {
     ends: BTreeMap<LogId, Offset>,
+    /// Each end that a batch has given to a log.
+    former_ends: BTreeSet<(LogId, Offset)>,
     names: BTreeMap<String, BTreeSet<Generation>>,
     name_of: BTreeMap<Generation, String>,
 }
@@ -24,6 +26,12 @@ impl Continuation {
     pub(crate) fn appended(&mut self, log: LogId, end: Offset) {
         let known = self.ends.entry(log).or_insert(end);
         *known = end.max(*known);
+        self.former_ends.insert((log, end));
+    }
+
+    /// Whether a log may have ended at this offset: behind one of its batches, or while it was empty.
+    pub(crate) fn had_end(&self, log: LogId, end: Offset) -> bool {
+        self.former_ends.contains(&(log, end)) || self.first(log).is_none_or(|first| first == end)
     }
 
     /// The offset after the last batch that a log has got, or 0.

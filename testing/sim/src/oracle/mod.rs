@@ -38,6 +38,7 @@
 //! | [`encryption`] | no file has a plain record, no salt is used twice, and no key is used before it is durable |
 //! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
 //! | [`broker::idempotency`] | an append with an idempotency key is stored once |
+//! | [`broker::conditions`] | a conditional batch is stored only at its offset, and each conflict is true |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
 //! | [`broker::membership`] | a member keeps its place and its partitions during its session |
 //! | [`broker::audit`] | each confirmed change has its record in the audit log |
@@ -133,6 +134,7 @@ pub(crate) struct Oracles {
     pub(crate) audit: broker::audit::Audit,
     pub(crate) delivery: broker::delivery::Delivery,
     pub(crate) idempotency: broker::idempotency::Idempotency,
+    pub(crate) conditions: broker::conditions::Conditions,
     pub(crate) committed_offsets: broker::committed_offsets::CommittedOffsets,
     pub(crate) membership: broker::membership::Membership,
     pub(crate) permissions: broker::permissions::Permissions,

@@ -76,8 +76,7 @@ async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
     assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
     let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 };
     let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
-    let batches =
-        vec![PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None }];
+    let batches = vec![PartitionBatch::new(ChannelRef::Name("orders"), 0, records)];
     let (pipeline, transaction) =
         (broker.records().pipeline(), InTransaction { id: ID, protocol: Protocol::New });
     let produced = pipeline.produce(Some(transaction), batches, TIMEOUT).await;

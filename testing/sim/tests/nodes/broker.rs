@@ -476,8 +476,7 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
             assert_eq!(batch.push(TimestampMs(1), None, Some(&vec![0; bytes]), &[]).unwrap(), Pushed::Taken);
             let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence };
             let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
-            let batch =
-                PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None };
+            let batch = PartitionBatch::new(ChannelRef::Name("orders"), 0, records);
             let produced = pipeline
                 .produce(
                     Some(InTransaction { id: "shop", protocol: Protocol::New }),
@@ -603,7 +602,7 @@ fn a_follower_forwards_a_corrupt_batch_only_once() {
         pipeline.client_cannot_retry();
         let is_forwarded = async |records: Bytes| {
             let channel = ChannelRef::Name("orders");
-            let sent = PartitionBatch { channel, partition: 0, records: records.clone(), refusal: None };
+            let sent = PartitionBatch::new(channel, 0, records.clone());
             let mut produced = pipeline.produce(None, vec![sent], TIMEOUT).await.await.remove(0);
             pipeline.forward(&mut produced, records).await
         };

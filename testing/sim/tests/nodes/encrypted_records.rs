@@ -98,8 +98,7 @@ fn a_retry_after_an_abort_is_recognized_across_enable_and_rotate() {
         let send = async |first_sequence, key| {
             let stamp = ProducerStamp { id: run.id, epoch: run.epoch, first_sequence };
             let records = with_keys(&[key], Some(stamp)).in_transaction().into_bytes();
-            let batch =
-                PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None };
+            let batch = PartitionBatch::new(ChannelRef::Name("orders"), 0, records);
             loop {
                 let produced =
                     pipeline.produce(Some(InTransaction { id, protocol }), vec![batch.clone()], TIMEOUT);
@@ -135,8 +134,13 @@ fn an_idempotency_key_holds_across_enable_and_rotate() {
         cluster.begin().await;
         let append = async |key: u8, value: &[u8]| {
             let records = &[NewRecord { value: Some(value.into()), ..NewRecord::default() }];
-            let append =
-                ChannelAppend { channel: "orders", generation: None, idempotency_key: Some(&[key]), records };
+            let append = ChannelAppend {
+                channel: "orders",
+                generation: None,
+                idempotency_key: Some(&[key]),
+                expected_end: None,
+                records,
+            };
             cluster
                 .broker(2)
                 .append_records(append)

@@ -81,7 +81,7 @@ impl Cluster {
             let mut errors = Vec::new();
             for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
                 let (channel, pipeline) = (ChannelRef::Name("orders"), running.broker.records().pipeline());
-                let batch = PartitionBatch { channel, partition: 0, records: records.clone(), refusal: None };
+                let batch = PartitionBatch::new(channel, 0, records.clone());
                 match pipeline.produce(None, vec![batch], TIMEOUT).await.await.remove(0).result {
                     Some(Ok(acknowledged)) => return Ok(acknowledged.base_offset),
                     other => errors.push(other),

@@ -11,6 +11,7 @@ mod broker;
 mod bugs;
 mod clocks;
 mod cluster_settings;
+mod conditions;
 mod copies;
 mod coverage;
 mod denials;

@@ -24,7 +24,7 @@ fn batch_of(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> 
 
 async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
     let (channel, records) = (ChannelRef::Name(channel), batch_of(producer, 0).in_transaction().into_bytes());
-    let batches = vec![PartitionBatch { channel, partition: 0, records, refusal: None }];
+    let batches = vec![PartitionBatch::new(channel, 0, records)];
     let produced = broker
         .records()
         .pipeline()

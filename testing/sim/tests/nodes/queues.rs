@@ -20,7 +20,7 @@ use super::broker::Unlimited;
 use super::*;
 
 const GROUP: &str = "workers";
-const LETTERS: &str = "letters";
+pub(crate) const LETTERS: &str = "letters";
 const TARGET: &str = "errors.deadletterqueue.topic.name";
 const UNUSED: (Setting, &str) = (Setting::DeleteUnusedMs, "300000");
 const ATTEMPTS: &str = "share.delivery.count.limit";
@@ -31,7 +31,7 @@ const FINISHED: (Setting, &str) = (Setting::RetentionFinished, "true");
 type PlacedLog = (GroupId, LogId);
 
 impl Cluster {
-    fn for_queues() -> Self {
+    pub(crate) fn for_queues() -> Self {
         let mut cluster = Self::new(1);
         (cluster.settings.archived_beyond, cluster.settings.write_ahead_bytes) = (None, None);
         cluster.settings.segment_bytes = 1 << 18;
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// The same, and waits for its preferred leader.
-    async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> PlacedLog {
+    pub(crate) async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> PlacedLog {
         self.create_with(name, settings).await;
         let (log, group) = self.node(0).catalogue().channel(name).unwrap().logs().next().unwrap();
         self.wait("the preferred node leads", |cluster| {
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Subscribes the group to a channel. Its dead letters go to [`LETTERS`].
-    async fn subscribe(&self, channel: &str) {
+    pub(crate) async fn subscribe(&self, channel: &str) {
         let set = vec![(TARGET.to_owned(), LETTERS.to_owned())];
         self.ask_queues(QueueRequest::Configure {
             group: GROUP.to_owned(),
@@ -103,7 +103,12 @@ impl Cluster {
     }
 
     /// Appends one job, and returns its record with offset 0.
-    async fn add_job(&self, (group, log): PlacedLog, value: &[u8], header: (&str, &str)) -> Record {
+    pub(crate) async fn add_job(
+        &self,
+        (group, log): PlacedLog,
+        value: &[u8],
+        header: (&str, &str),
+    ) -> Record {
         let limits = BuilderLimits { batch_bytes_max: 16 << 20, ..BuilderLimits::default() };
         let (mut builder, append_time) = (BatchBuilder::new(Codec::None, limits), self.node(0).append_time());
         let headers = [(header.0.as_bytes(), Some(header.1.as_bytes()))];
@@ -120,7 +125,7 @@ impl Cluster {
     }
 
     /// Takes the next job. Returns the token of its lock, and its record.
-    async fn take_job(&self, (group, log): PlacedLog) -> (u64, Record) {
+    pub(crate) async fn take_job(&self, (group, log): PlacedLog) -> (u64, Record) {
         let request = TakeRequest {
             group: GROUP.to_owned(),
             generation: log.generation,
@@ -137,7 +142,7 @@ impl Cluster {
         .await
     }
 
-    async fn acknowledge(&self, log: LogId, (holder, job): &(u64, Record), kind: AcknowledgeType) {
+    pub(crate) async fn acknowledge(&self, log: LogId, (holder, job): &(u64, Record), kind: AcknowledgeType) {
         let ranges = vec![Acknowledgement { first: job.offset, last: job.offset, kind }];
         let records = Acknowledgements { log, holder: *holder, ranges };
         self.ask_queues(QueueRequest::Acknowledge { group: GROUP.to_owned(), records, report: None }).await;
@@ -635,7 +640,7 @@ impl Session {
         taken?.logs.pop().map(|(_, acquired)| Ok(acquired?.ranges[0].first.get())).transpose()
     }
 
-    async fn acknowledge(&self, offset: u64, kind: AcknowledgeType) {
+    pub(crate) async fn acknowledge(&self, offset: u64, kind: AcknowledgeType) {
         let ranges = vec![Acknowledgement { first: Offset(offset), last: Offset(offset), kind }];
         self.broker.queues().acknowledge(GROUP, &self.worker, self.log, ranges, None).await.unwrap();
     }

@@ -67,8 +67,7 @@ async fn produce(cluster: &Cluster) {
         for (log, group) in unsent.by_ref().take(IN_FLIGHT - waiting.len()) {
             let leader = nodes.iter().find_map(|node| node.leader(*group)).unwrap();
             let (channel, partition) = (ChannelRef::Name(TOPIC), log.partition.get().cast_signed());
-            let batches =
-                vec![PartitionBatch { channel, partition, records: records.clone(), refusal: None }];
+            let batches = vec![PartitionBatch::new(channel, partition, records.clone())];
             waiting.push_back(pipelines[narrow(leader.get())].produce(None, batches, TIMEOUT).await);
         }
         let Some(answer) = waiting.pop_front() else { break };

@@ -24,7 +24,7 @@ fn slow_disks_on_all_nodes_slow_a_producer_down_and_cause_no_error() {
         let (pipeline, mut answers) = (cluster.broker(1).records().pipeline(), Vec::new());
         for value in 0..REQUESTS {
             let (channel, records) = (ChannelRef::Name("orders"), batch(value));
-            let batches = vec![PartitionBatch { channel, partition: 0, records, refusal: None }];
+            let batches = vec![PartitionBatch::new(channel, 0, records)];
             answers.push(pipeline.produce(None, batches, TIMEOUT).await);
         }
         let waiting = u64::try_from(cluster.node(1).waiting()).unwrap();

@@ -123,7 +123,7 @@ fn stamped(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> B
 
 fn for_log(log: LogId, records: Bytes) -> PartitionBatch<'static> {
     let partition = i32::try_from(log.partition.get()).unwrap();
-    PartitionBatch { channel: ChannelRef::Name("orders"), partition, records, refusal: None }
+    PartitionBatch::new(ChannelRef::Name("orders"), partition, records)
 }
 
 async fn fetch(broker: &Broker, log: LogId, max_wait_ms: u32) -> Result<Fetched, BrokerError> {

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"log"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -35,6 +36,8 @@ type franzClient struct {
 	shared    []kgo.Opt
 	admin     *kadm.Client
 	producers map[string]*kgo.Client
+	// The producer of `append`.
+	appender *kgo.Client
 	// The arguments of `transactional`, and its producer.
 	transactions request
 	producer     *kgo.Client
@@ -103,11 +106,7 @@ func franzPoll(consumer *kgo.Client) []*kgo.Record {
 	return fetches.Records()
 }
 
-func (c *franzClient) send(r request) error {
-	if c.producers[r.Codec] == nil {
-		c.producers[r.Codec] = c.connect(kgo.ProducerBatchCompression(franzCodecs[r.Codec]), kgo.AllowAutoTopicCreation())
-	}
-	var records []*kgo.Record
+func franzRecords(r request) (records []*kgo.Record) {
 	for _, one := range r.Records {
 		records = append(records, &kgo.Record{
 			Topic:     r.Topic,
@@ -117,12 +116,38 @@ func (c *franzClient) send(r request) error {
 			Headers:   headers(one, func(name string, value []byte) kgo.RecordHeader { return kgo.RecordHeader{Key: name, Value: value} }),
 		})
 	}
-	err := franzProduce(c.producers[r.Codec], timeMax, records)
+	return records
+}
+
+func (c *franzClient) send(r request) error {
+	if c.producers[r.Codec] == nil {
+		c.producers[r.Codec] = c.connect(kgo.ProducerBatchCompression(franzCodecs[r.Codec]), kgo.AllowAutoTopicCreation())
+	}
+	err := franzProduce(c.producers[r.Codec], timeMax, franzRecords(r))
 	if errors.Is(err, kerr.UnknownTopicID) {
 		c.producers[r.Codec].PurgeTopicsFromClient(r.Topic)
 		return c.send(r)
 	}
 	return err
+}
+
+// The client limits a batch only by its bytes. Two records of the test exceed these.
+func (c *franzClient) newProducer(r request) error {
+	options := []kgo.Opt{kgo.ProducerBatchMaxBytes(1_024)}
+	if !r.Idempotent {
+		options = append(options, kgo.DisableIdempotentWrite())
+	}
+	c.appender = c.connect(options...)
+	return nil
+}
+
+func (c *franzClient) append(r request) []outcome {
+	records := franzRecords(r)
+	outcomes := make([]outcome, len(records))
+	for _, result := range c.appender.ProduceSync(context.Background(), records...) {
+		outcomes[slices.Index(records, result.Record)] = outcomeOf(result.Record.Offset, result.Err, kerr.OffsetOutOfRange)
+	}
+	return outcomes
 }
 
 func (c *franzClient) read(r request) ([]tuple, error) {

@@ -20,6 +20,8 @@ type kafkaGoClient struct {
 	dialer    *kafka.Dialer
 	admin     *kafka.Client
 	writers   map[string]*kafka.Writer
+	// The writer of `append`.
+	appender *kafka.Writer
 }
 
 func newKafkaGo(given options) client {
@@ -39,7 +41,7 @@ func newKafkaGo(given options) client {
 		dialer.SASLMechanism = transport.SASL
 	}
 	admin := &kafka.Client{Addr: kafka.TCP(given.servers...), Transport: transport, Timeout: timeMax}
-	return &kafkaGoClient{given, transport, dialer, admin, map[string]*kafka.Writer{}}
+	return &kafkaGoClient{given, transport, dialer, admin, map[string]*kafka.Writer{}, nil}
 }
 
 func (c *kafkaGoClient) writer(codec string) *kafka.Writer {
@@ -75,8 +77,7 @@ func retried[T any](work func() (T, error)) (T, error) {
 	}
 }
 
-func (c *kafkaGoClient) send(r request) error {
-	var messages []kafka.Message
+func kafkaGoMessages(r request) (messages []kafka.Message) {
 	for _, one := range r.Records {
 		messages = append(messages, kafka.Message{
 			Topic:      r.Topic,
@@ -86,14 +87,34 @@ func (c *kafkaGoClient) send(r request) error {
 			Headers:    headers(one, func(name string, value []byte) kafka.Header { return kafka.Header{Key: name, Value: value} }),
 		})
 	}
+	return messages
+}
+
+func (c *kafkaGoClient) send(r request) error {
 	_, err := retried(func() (any, error) {
-		err := c.writer(r.Codec).WriteMessages(context.Background(), messages...)
+		err := c.writer(r.Codec).WriteMessages(context.Background(), kafkaGoMessages(r)...)
 		if failures, ok := errors.AsType[kafka.WriteErrors](err); ok {
 			return nil, errors.Join(failures...)
 		}
 		return nil, err
 	})
 	return err
+}
+
+func (c *kafkaGoClient) newProducer(request) error {
+	c.appender = &kafka.Writer{Addr: c.admin.Addr, Transport: c.transport, RequiredAcks: kafka.RequireAll, BatchSize: 1}
+	return nil
+}
+
+// Only the callback gets the offsets. A partition has one batch in flight, so the calls are in order.
+func (c *kafkaGoClient) append(r request) (outcomes []outcome) {
+	c.appender.Completion = func(batch []kafka.Message, err error) {
+		outcomes = append(outcomes, outcomeOf(batch[0].Offset, err, kafka.OffsetOutOfRange))
+	}
+	if err := c.appender.WriteMessages(context.Background(), kafkaGoMessages(r)...); err != nil {
+		log.Println(err)
+	}
+	return outcomes
 }
 
 func (c *kafkaGoClient) reader(topic string, partition int, offset int64) *kafka.Reader {

@@ -20,6 +20,8 @@ import (
 type saramaClient struct {
 	options
 	producers map[string]sarama.SyncProducer
+	// The one of `append`.
+	appender sarama.SyncProducer
 	// The transactional one.
 	producer sarama.SyncProducer
 	// The consumer of committed records.
@@ -115,7 +117,10 @@ func (c *saramaClient) send(r request) error {
 		}
 		c.producers[r.Codec] = producer
 	}
-	var messages []*sarama.ProducerMessage
+	return saramaSend(c.producers[r.Codec], saramaMessages(r))
+}
+
+func saramaMessages(r request) (messages []*sarama.ProducerMessage) {
 	for _, one := range r.Records {
 		messages = append(messages, &sarama.ProducerMessage{
 			Topic:     r.Topic,
@@ -127,7 +132,28 @@ func (c *saramaClient) send(r request) error {
 			}),
 		})
 	}
-	return saramaSend(c.producers[r.Codec], messages)
+	return messages
+}
+
+func (c *saramaClient) newProducer(r request) (err error) {
+	config := c.producerConfig()
+	config.Producer.Idempotent = r.Idempotent
+	config.Producer.Flush.MaxMessages = 1
+	c.appender, err = sarama.NewSyncProducer(c.servers, config)
+	return err
+}
+
+func (c *saramaClient) append(r request) (outcomes []outcome) {
+	messages := saramaMessages(r)
+	failures, _ := errors.AsType[sarama.ProducerErrors](c.appender.SendMessages(messages))
+	causes := map[*sarama.ProducerMessage]error{}
+	for _, failure := range failures {
+		causes[failure.Msg] = failure.Err
+	}
+	for _, message := range messages {
+		outcomes = append(outcomes, outcomeOf(message.Offset, causes[message], sarama.ErrOffsetOutOfRange))
+	}
+	return outcomes
 }
 
 // Sends the records of a plan again and again, each time with a new producer.

@@ -39,6 +39,7 @@ type request struct {
 	Do, Topic, Codec, Group, Reset, ID string
 	Partition, Partitions              int32
 	Records, Plan, Positions           []tuple
+	Idempotent                         bool
 	SessionMs                          int `json:"session_ms"`
 	HeartbeatMs                        int `json:"heartbeat_ms"`
 	TimeoutMs                          int `json:"timeout_ms"`
@@ -65,6 +66,20 @@ func headers[H any](record tuple, header func(name string, value []byte) H) (all
 		all = append(all, header(pair[0].(string), pair.bytes(1)))
 	}
 	return all
+}
+
+// The result of `append` for one record.
+type outcome map[string]any
+
+// `conflict` is the client's error for that.
+func outcomeOf(offset int64, err, conflict error) outcome {
+	switch {
+	case err == nil:
+		return outcome{"offset": offset}
+	case errors.Is(err, conflict):
+		return outcome{"conflict": err.Error()}
+	}
+	return outcome{"error": err.Error()}
 }
 
 func text(bytes []byte) any {
@@ -110,6 +125,8 @@ func must[T any](value T, err error) T {
 // What each client can do.
 type client interface {
 	send(request) error
+	newProducer(request) error
+	append(request) []outcome
 	read(request) ([]tuple, error)
 	// Reads in a group until `member.leaving` is closed. Then it commits, and leaves.
 	consume(request, *member) error
@@ -222,6 +239,10 @@ func (d *driver) answer(r request) (any, error) {
 	switch r.Do {
 	case "send":
 		return nil, d.client.send(r)
+	case "new_producer":
+		return nil, d.client.newProducer(r)
+	case "append":
+		return d.client.append(r), nil
 	case "read":
 		return d.client.read(r)
 	case "join":

@@ -45,6 +45,23 @@ class Client {
     await this.producer.send({ topic, messages, compression: CompressionTypes[CODECS[codec]] })
   }
 
+  async new_producer ({ idempotent }) {
+    this.appender = this.kafka.producer({ idempotent })
+    await this.appender.connect()
+  }
+
+  append ({ topic, records }) {
+    return Promise.all(records.map(async ([key, value, headers]) => {
+      try {
+        const messages = [{ partition: 0, key, value, headers: group(headers) }]
+        const [{ baseOffset }] = await this.appender.send({ topic, messages })
+        return { offset: Number(baseOffset) }
+      } catch (error) {
+        return { [error.type === 'OFFSET_OUT_OF_RANGE' ? 'conflict' : 'error']: String(error) }
+      }
+    }))
+  }
+
   /** Reads as the only member of a group, because the client cannot read without one. */
   async read ({ topic, partition }) {
     const admin = await this.administration()

@@ -3,6 +3,7 @@
 // Keys, values and headers are buffers. With texts, the client would keep one header of each name.
 
 import { setTimeout } from 'node:timers/promises'
+import { inspect } from 'node:util'
 import { Received, ZERO_KEY, decode, encode, login, serve } from './serve.mjs'
 import { Admin, ConfigResourceTypes, Consumer, Producer } from '@platformatic/kafka'
 
@@ -33,14 +34,23 @@ class Client {
       retries: 120,
       compression: codec
     })
-    const messages = records.map(([key, value, headers]) => ({
-      topic,
-      partition,
-      key: encode(key),
-      value: encode(value),
-      headers: new Map(headers.map(([name, text]) => [encode(name), encode(text)]))
+    await this.producers[codec].send({ messages: records.map(record => toMessage(topic, partition, record)) })
+  }
+
+  new_producer ({ idempotent }) {
+    this.appender = new Producer({ ...connection, idempotent })
+  }
+
+  append ({ topic, records }) {
+    return Promise.all(records.map(async record => {
+      try {
+        const { offsets: [{ offset }] } = await this.appender.send({ messages: [toMessage(topic, 0, record)] })
+        return { offset: Number(offset) }
+      } catch (error) {
+        const conflict = error.findBy?.('apiId', 'OFFSET_OUT_OF_RANGE')
+        return conflict ? { conflict: `${error} ${conflict}` } : { error: inspect(error, { depth: 6 }) }
+      }
     }))
-    await this.producers[codec].send({ messages })
   }
 
   /** Reads as the only member of a group, because the client cannot read without one. */
@@ -183,6 +193,11 @@ class Client {
   async check () {
     await this.admin.listTopics()
   }
+}
+
+function toMessage (topic, partition, [key, value, headers]) {
+  const encoded = new Map(headers.map(([name, text]) => [encode(name), encode(text)]))
+  return { topic, partition, key: encode(key), value: encode(value), headers: encoded }
 }
 
 serve(new Client())

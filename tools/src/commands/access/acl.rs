@@ -85,18 +85,18 @@ pub(crate) async fn run(command: Permission, client: &Client, output: &Output) -
     match command {
         Permission::Add(rule) => {
             let acl = rule.acl();
-            client.add_rule(acl.clone()).await?;
+            client.admin().add_rule(acl.clone()).await?;
             let warning = warning(client, &acl).await?;
             show(&present(client, acl).await?, warning.as_deref(), output);
         }
-        Permission::List => list(&client.acls().await?, output),
+        Permission::List => list(&client.admin().acls().await?, output),
         Permission::Remove(rule) => {
             let acl = rule.acl();
             // The removal of a missing rule succeeds, so that the client can repeat it.
             if present(client, acl.clone()).await?.operations.is_empty() {
                 return Err(CliError::NoRule { rule: Box::new(acl.key()) });
             }
-            client.withdraw(acl.clone()).await?;
+            client.admin().withdraw(acl.clone()).await?;
             show(&present(client, acl).await?, None, output);
         }
     }
@@ -113,7 +113,7 @@ impl Rule {
 /// The rule with the key of `acl`, as the cluster has it now.
 async fn present(client: &Client, acl: Acl) -> Result<Acl> {
     let is_same = |known: &Acl| known.key() == acl.key();
-    let known = client.acls().await?.into_iter().find(is_same);
+    let known = client.admin().acls().await?.into_iter().find(is_same);
     Ok(known.unwrap_or_else(|| Acl { operations: Operations::new(), ..acl }))
 }
 
@@ -126,7 +126,7 @@ async fn warning(client: &Client, acl: &Acl) -> Result<Option<String>> {
             && other.resource.covers(acl.resource.kind, &acl.resource.name)
             && !other.operations.is_disjoint(&acl.operations)
     };
-    if let Some(denial) = client.acls().await?.into_iter().find(wins) {
+    if let Some(denial) = client.admin().acls().await?.into_iter().find(wins) {
         return Ok(Some(format!("the rule `{denial}` wins: lift it with `tidelog acl remove`")));
     }
     if acl.effect == Effect::Deny && matches!(acl.principal, Principal::Anonymous | Principal::Client(_)) {
@@ -135,7 +135,7 @@ async fn warning(client: &Client, acl: &Acl) -> Result<Option<String>> {
         ));
     }
     let Principal::User(name) = &acl.principal else { return Ok(None) };
-    if name.ends_with('*') || client.users().await?.contains(name) {
+    if name.ends_with('*') || client.admin().users().await?.contains(name) {
         return Ok(None);
     }
     Ok(Some(format!(

@@ -60,7 +60,7 @@ impl Whose {
 
 pub(crate) async fn run(command: Quota, client: &Client, output: &Output) -> Result<()> {
     // Before a change, so that no error after it can say that nothing was done.
-    let quotas = client.quotas().await?;
+    let quotas = client.admin().quotas().await?;
     let change = match command {
         Quota::List => {
             let all: Vec<Value> = quotas.iter().map(json).collect();
@@ -81,7 +81,7 @@ pub(crate) async fn run(command: Quota, client: &Client, output: &Output) -> Res
     if before.is_none() && after.1.is_empty() {
         return Err(CliError::NoQuota { entity: printable(&change.entity.to_string()) });
     }
-    client.change_quota(change).await?;
+    client.admin().change_quota(change).await?;
     output.show(&text(std::slice::from_ref(&after)), &json(&after));
     Ok(())
 }

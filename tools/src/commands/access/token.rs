@@ -37,7 +37,7 @@ pub(crate) enum Token {
 pub(crate) async fn run(Token::Check { file, node }: Token, client: &Client, output: &Output) -> Result<()> {
     let text = read(&file)?;
     let token = text.trim().trim_start_matches("Bearer ");
-    let TokenLogin { user, roles, valid_ms } = client.check_token(node.map(NodeId), token).await??;
+    let TokenLogin { user, roles, valid_ms } = client.admin().check_token(node.map(NodeId), token).await??;
     let mut lines =
         vec![format!("the token logs in as user:{user}, and expires in {}", rough_duration(valid_ms / 1000))];
     lines.extend(roles.iter().map(|role| format!("role:{}", printable(role))));

@@ -53,21 +53,21 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
                 Some(path) => from_file(&path)?,
                 None => from_terminal(&name)?,
             };
-            let cluster = client.salt_cluster().await?;
-            client.set_user(&name, scram::user_keys(cluster, &name, &password)).await?;
+            let cluster = client.admin().salt_cluster().await?;
+            client.admin().set_user(&name, scram::user_keys(cluster, &name, &password)).await?;
             output.show(&format!("set the password of user {name}"), &json!({ "user": name }));
         }
         User::List => {
-            let users = client.users().await?;
+            let users = client.admin().users().await?;
             output.show(&users.join("\n"), &json!({ "users": users }));
         }
         User::Remove { name, consent } => {
             // The removal of a missing user succeeds, so that the client can repeat it.
-            if !client.users().await?.contains(&name) {
+            if !client.admin().users().await?.contains(&name) {
                 return Err(CliError::NoUser { name });
             }
             if consent.is_needed() {
-                let (user, acls) = (Principal::User(name.clone()), fact(client.acls()).await);
+                let (user, acls) = (Principal::User(name.clone()), fact(client.admin().acls()).await);
                 let rules = acls.map(|acls| {
                     acls.iter().filter(|acl| acl.principal == user && acl.effect == Effect::Allow).count()
                 });
@@ -75,7 +75,7 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
                     vec![("deletes", rules.map(|rules| format!("the password and {rules} permissions")))];
                 confirm::ask(client, format!("Remove user {name}, and close its connections"), facts).await?;
             }
-            client.remove_user(&name).await?;
+            client.admin().remove_user(&name).await?;
             output.show(&format!("removed user {name}"), &json!({ "user": name }));
         }
     }

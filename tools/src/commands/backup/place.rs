@@ -45,7 +45,8 @@ impl ArchiveFlags {
         let Some(url) = &self.from else { return Ok(()) };
         let mut is_own = Profile::load(profile)?.cluster == archive.cluster;
         // A cluster that was bootstrapped again has the same profile. A lost one does not answer.
-        if is_own && let Ok(running) = online::connect(Some(profile), Timeouts::Look)?.archive().await {
+        if is_own && let Ok(running) = online::connect(Some(profile), Timeouts::Look)?.admin().archive().await
+        {
             is_own = running.origin == archive.origin;
         }
         let other = format!("the cluster {archive} in {url}");
@@ -55,7 +56,7 @@ impl ArchiveFlags {
     /// Opens the archive for the cluster of `client`. With `--from`, that is its own only if `--cluster` says so.
     /// Also returns the name of its own.
     pub(in crate::commands) async fn open(&self, client: &Client) -> Result<(Archive, ArchiveId)> {
-        let ArchiveInfo { cluster, origin, url, .. } = client.archive().await?;
+        let ArchiveInfo { cluster, origin, url, .. } = client.admin().archive().await?;
         let own = ArchiveId { cluster, origin };
         let archive = match (&self.from, url) {
             (Some(url), _) => self.choose(url, Some(own)).await,

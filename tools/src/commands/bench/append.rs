@@ -110,8 +110,9 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let client = clients.first().cloned().ok_or(CliError::Interrupted)?;
     let prefix = format!("bench-{}", std::process::id());
     let channels: Vec<String> = (0..asked.channels).map(|number| format!("{prefix}-{number}")).collect();
-    let create =
-        |name| client.create_channel(NewChannel { name, partitions: 1, replicas: None, segment_bytes: None });
+    let create = |name| {
+        client.admin().create_channel(NewChannel { name, partitions: 1, replicas: None, segment_bytes: None })
+    };
     each(channels.clone(), OPENED_AT_ONCE, create).await?;
     let Payload { value, batch } =
         Payload::new(1, usize::try_from(asked.record_bytes).unwrap_or(usize::MAX))?;
@@ -128,7 +129,7 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let report = report::report(&asked, nodes.len(), &load.take(), &baseline, &seen);
     load.close().await;
     let client = &client;
-    let delete = |name: String| async move { client.delete_channel(&name, None).await };
+    let delete = |name: String| async move { client.admin().delete_channel(&name, None).await };
     each(channels, OPENED_AT_ONCE, delete).await?;
     Ok(report)
 }

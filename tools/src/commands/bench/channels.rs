@@ -67,7 +67,7 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     let names = (0..channels.channels).map(|number| format!("bench-{number}"));
     let new = names.map(|name| NewChannel { name, partitions: 1, replicas: None, segment_bytes: None });
     let begun = Instant::now();
-    let made = client.create_channels(new.collect(), &ChannelOptions::default()).await?;
+    let made = client.admin().create_channels(new.collect(), &ChannelOptions::default()).await?;
     let create_s = begun.elapsed().as_secs_f64();
     let refused = u64::try_from(made.iter().filter(|made| made.is_err()).count()).unwrap_or(u64::MAX);
     tokio::time::sleep(SETTLE).await;

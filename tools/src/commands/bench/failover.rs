@@ -82,7 +82,10 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
     let look = online::connect(Some(&layout.profile()), Timeouts::Look)?;
     for (name, partitions) in [(CHANNEL, 1), (LOAD, failover.load.max(1))] {
         let name = name.to_owned();
-        client.create_channel(NewChannel { name, partitions, replicas: None, segment_bytes: None }).await?;
+        client
+            .admin()
+            .create_channel(NewChannel { name, partitions, replicas: None, segment_bytes: None })
+            .await?;
     }
     let mut writers = Writers::new(usize::try_from(failover.record_bytes).unwrap_or(usize::MAX));
     for partition in 0..failover.load {
@@ -161,7 +164,7 @@ impl Rounds {
 
     async fn transfer(&self, leader: NodeId) -> Result<()> {
         let to = NodeId((leader.get() + 1) % NODES);
-        Ok(self.client.transfer_leader(self.group, to).await?)
+        Ok(self.client.admin().transfer_leader(self.group, to).await?)
     }
 
     async fn end(&self, node: NodeId, ending: Ending) -> Result<()> {

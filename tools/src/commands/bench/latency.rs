@@ -52,7 +52,7 @@ async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result
         let shape = Shape { nodes: Some(asked.nodes), ..Shape::default() };
         let profile = asked.cluster.start(&dir, shape).await?.profile();
         let client = online::connect(Some(&profile), Timeouts::Work)?;
-        client.create_channel(channel.clone()).await?;
+        client.admin().create_channel(channel.clone()).await?;
         let measured = Box::pin(measure(asked, &client, &profile, &channel.name)).await?;
         drawn = draw(asked, &measured);
         Ok(measured)
@@ -65,7 +65,7 @@ async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result
 async fn on_named(asked: &Latency, channel: NewChannel, profile: &Path, output: &Output) -> Result<()> {
     let client = online::reach(Some(profile), Timeouts::Work).await?;
     let name = channel.name.clone();
-    let (generation, _) = client.create_channel(channel).await?;
+    let (generation, _) = client.admin().create_channel(channel).await?;
     let measured = interrupted_or(Box::pin(measure(asked, &client, profile, &name))).await;
     let is_evidence = measured.as_ref().is_ok_and(|measured| measured.run.received.unexpected > 0);
     let done = measured.and_then(|measured| {
@@ -74,7 +74,7 @@ async fn on_named(asked: &Latency, channel: NewChannel, profile: &Path, output: 
     });
     if is_evidence {
         warn(&format!("the channel `{name}` remains as evidence"));
-    } else if let Err(error) = client.delete_channel(&name, Some(generation)).await {
+    } else if let Err(error) = client.admin().delete_channel(&name, Some(generation)).await {
         warn(&format!("the channel may remain, so run `tidelog channel delete {name}`: {error}"));
     }
     done

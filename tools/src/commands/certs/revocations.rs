@@ -47,14 +47,14 @@ pub(super) async fn revoke(asked: Revoke, client: &Client, output: &Output) -> R
         }
         None => {
             let facts = read_facts(&certificate)?;
-            (facts.id, Some(holder_of(facts, client.cluster().await?.cluster, certificate)?))
+            (facts.id, Some(holder_of(facts, client.admin().cluster().await?.cluster, certificate)?))
         }
     };
     let mut note = printable(&holder.iter().cloned().chain(reason).collect::<Vec<_>>().join(": "));
     while note.len() > NOTE_BYTES_MAX {
         note.pop();
     }
-    client.revoke(id, Revocation { time: times::now(), note }, force).await?;
+    client.admin().revoke(id, Revocation { time: times::now(), note }, force).await?;
     let mut warnings = Vec::new();
     if has_several {
         warnings.push("the file has several certificates, and only the first one is revoked".to_owned());
@@ -136,7 +136,7 @@ fn has(list: &RevokedCertificates, id: CertificateId) -> bool {
 }
 
 async fn lists(client: &Client) -> Result<Answers<RevokedCertificates>> {
-    ask_members(client, async |node| client.revocations(node).await).await
+    ask_members(client, async |node| client.admin().revocations(node).await).await
 }
 
 /// The list that a majority has confirmed.
@@ -166,7 +166,7 @@ pub(super) async fn reinstate(id: CertificateId, client: &Client, output: &Outpu
     if !has(&current_list(client).await?, id) {
         return Err(CliError::NotRevoked { id });
     }
-    client.reinstate(id).await?;
+    client.admin().reinstate(id).await?;
     output.show(&format!("reinstated certificate {id}"), &json!({ "id": id }));
     Ok(())
 }

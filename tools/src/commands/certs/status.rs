@@ -24,14 +24,14 @@ pub(super) async fn ask_members<T>(
     client: &Client,
     ask: impl AsyncFn(NodeId) -> Result<T, ClientError>,
 ) -> Result<Answers<T>> {
-    let cluster = client.cluster().await?;
+    let cluster = client.admin().cluster().await?;
     let members = cluster.nodes.iter().filter(|member| member.state != NodeState::Removed);
     let asked = members.map(|member| async { (member.info.node, ask(member.info.node).await) });
     Ok(Answers { nodes: join_all(asked).await.into_iter().collect(), has_all_members: cluster.current })
 }
 
 pub(super) async fn statuses(client: &Client) -> Result<Answers<CertificateStatus>> {
-    ask_members(client, async |node| client.certificates(node).await).await
+    ask_members(client, async |node| client.admin().certificates(node).await).await
 }
 
 pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {

@@ -27,7 +27,7 @@ const NAMED_MAX: usize = 20;
 /// Prints the preview. Fails if the losses of some partitions are unknown.
 pub(super) async fn dry_run(client: &Client, change: ProposedChange, output: &Output) -> Result<()> {
     let name = change.channel.clone();
-    let preview = client.preview_change(change).await?;
+    let preview = client.admin().preview_change(change).await?;
     let mut lines = risks(&preview, usize::MAX);
     if lines.is_empty() {
         lines.push("the settings and partitions destroy nothing that the channels have now".to_owned());
@@ -51,7 +51,7 @@ pub(super) async fn announce(
         return Ok(None);
     }
     let name = change.channel.clone();
-    let preview = match timeout(PREVIEW_WITHIN, Box::pin(client.preview_change(change))).await {
+    let preview = match timeout(PREVIEW_WITHIN, Box::pin(client.admin().preview_change(change))).await {
         Ok(Ok(preview)) => Some(preview),
         Ok(Err(ClientError::Timeout { .. } | ClientError::Unreachable { .. })) | Err(_) => None,
         Ok(Err(error)) => return Err(error.into()),

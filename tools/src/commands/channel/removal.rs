@@ -59,7 +59,8 @@ impl Target {
         offsets: Option<u64>,
     ) -> Result<()> {
         let name = &self.name;
-        let (usage, readers) = tokio::join!(fact(client.channel_usage()), fact(client.channel_readers(name)));
+        let (usage, readers) =
+            tokio::join!(fact(client.admin().channel_usage()), fact(client.admin().channel_readers(name)));
         let bytes =
             usage.into_iter().flatten().find(|usage| usage.name == *name).and_then(|usage| usage.bytes);
         let facts = vec![
@@ -97,7 +98,7 @@ pub(super) async fn delete(client: &Client, target: &Target, output: &Output) ->
         let offsets = counts.map(|counts| counts.into_iter().fold(0, u64::saturating_add));
         target.ask(client, "Delete", channel.generation, offsets).await?;
     }
-    let generation = client.delete_channel(name, generation).await?;
+    let generation = client.admin().delete_channel(name, generation).await?;
     let text = format!("deleted channel {name}: generation {generation}");
     output.show(&text, &json!({ "name": name, "generation": generation }));
     Ok(())
@@ -118,7 +119,7 @@ pub(super) async fn trim(
         let action = format!("Delete the records before offset {to} in partition {partition} of");
         target.ask(client, &action, log.generation, start.map(|start| between(start, to))).await?;
     }
-    let log_start = client.trim(name, log, to).await?;
+    let log_start = client.admin().trim(name, log, to).await?;
     let text = format!("channel {name}, partition {partition}: the log starts at offset {log_start} now");
     output.show(&text, &json!({ "name": name, "partition": partition, "log_start": log_start }));
     Ok(())
@@ -133,7 +134,7 @@ pub(crate) async fn settled_offsets(
     channel: &str,
     log: LogId,
 ) -> Result<Range<Offset>, ClientError> {
-    let start = client.trim(channel, log, Offset::ZERO).await?;
+    let start = client.admin().trim(channel, log, Offset::ZERO).await?;
     Ok(start..client.offset_at(channel, log, OffsetSpec::Latest).await?)
 }
 
@@ -217,13 +218,13 @@ async fn purge_log(
     Range { end, .. }: Range<Offset>,
 ) -> Result<PurgedPartition, ClientError> {
     let to = client.offset_at(channel, log, OffsetSpec::Stable).await?.min(end);
-    let log_start = client.trim(channel, log, to).await?;
+    let log_start = client.admin().trim(channel, log, to).await?;
     Ok(PurgedPartition { partition: log.partition, log_start, kept: between(log_start, end) })
 }
 
 /// No client reads purged records, but a restore can bring them back.
 async fn backup_warning(client: &Client) -> Option<&'static str> {
-    let may_have_backups = fact(client.archive()).await.is_none_or(|archive| archive.url.is_some());
+    let may_have_backups = fact(client.admin().archive()).await.is_none_or(|archive| archive.url.is_some());
     may_have_backups
         .then_some("backups keep their copies of these records, if there are any: see `tidelog backup list`")
 }

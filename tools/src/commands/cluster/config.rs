@@ -60,14 +60,14 @@ pub(super) async fn run(config: Config, profile: Option<&Path>, output: &Output)
     let patient = online::connect(profile, Timeouts::Trial)?;
     let trying = "the nodes try the settings";
     let config = match config.action.unwrap_or(Action::Show) {
-        Action::Show => reached.cluster_config().await?,
+        Action::Show => reached.admin().cluster_config().await?,
         Action::Set { values } => {
-            progress::during(trying, patient.change_cluster_config(values, Vec::new())).await?
+            progress::during(trying, patient.admin().change_cluster_config(values, Vec::new())).await?
         }
         Action::Unset { keys } => {
-            progress::during(trying, patient.change_cluster_config(Vec::new(), keys)).await?
+            progress::during(trying, patient.admin().change_cluster_config(Vec::new(), keys)).await?
         }
-        Action::Revert => progress::during(trying, patient.revert_cluster_config()).await?,
+        Action::Revert => progress::during(trying, patient.admin().revert_cluster_config()).await?,
     };
     output.show_with_warning(&text(&config), serde_json::json!(config), warning(&config).as_deref());
     Ok(())

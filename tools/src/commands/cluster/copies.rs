@@ -63,7 +63,7 @@ pub(crate) async fn suffice(
     let is_one_down = layout.is_some_and(|layout| layout.is_another_down(node.get()));
     let deadline = Instant::now() + if is_one_down { ELECTION_MAX } else { SUFFICE_MAX };
     loop {
-        let info = client.cluster().await?;
+        let info = client.admin().cluster().await?;
         match lacking(&info, &reported(client, &info).await, node, change) {
             None => return Ok(()),
             // The group accepts no records anyway, so a restart does not change that.
@@ -84,12 +84,12 @@ pub(crate) async fn suffice(
 /// # Errors
 /// As [`suffice`].
 pub(crate) async fn move_votes(client: &Client, node: NodeId) -> Result<()> {
-    let info = client.cluster().await?;
+    let info = client.admin().cluster().await?;
     if !info.groups.iter().any(|group| has_only_vote(group, node)) {
         return Ok(());
     }
     let unsafe_change = |reason: String| CliError::UnsafeChange { node: node.get(), reason };
-    client.move_votes(node).await.map_err(|error| {
+    client.admin().move_votes(node).await.map_err(|error| {
         unsafe_change(format!("only this node votes in some groups, and the vote cannot move: {error}"))
     })
 }

@@ -17,7 +17,7 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
     match (transfer.group, transfer.node, to) {
         (Some(group), _, Some(to)) => groups.push((GroupId(group), to)),
         (_, Some(node), to) => {
-            let status = client.node_status(NodeId(node), false).await?;
+            let status = client.admin().node_status(NodeId(node), false).await?;
             for group in led(&status) {
                 match to.filter(|to| *to != NodeId(node)).or_else(|| most_advanced(group)) {
                     Some(to) => groups.push((group.group, to)),
@@ -29,7 +29,7 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
     }
     let (mut failed, mut lines, mut transferred) = (None, Vec::new(), Vec::new());
     for (group, to) in groups {
-        if let Err(error) = client.transfer_leader(group, to).await {
+        if let Err(error) = client.admin().transfer_leader(group, to).await {
             failed = Some(CliError::from(error));
             break;
         }
@@ -62,12 +62,12 @@ fn most_advanced(group: &GroupInfo) -> Option<NodeId> {
 /// Keeps leaders off a node, and waits until they have left. Or undoes that.
 pub(super) async fn drain(asked: &Drain, client: &Client, output: &Output) -> Result<()> {
     let node = NodeId(asked.node);
-    client.change_balance(BalanceRequest::KeepLeadersOff { node, off: !asked.undo }).await?;
+    client.admin().change_balance(BalanceRequest::KeepLeadersOff { node, off: !asked.undo }).await?;
     if asked.undo {
         output.show(&format!("node {node} may lead again"), &json!({ "node": node, "drained": false }));
         return Ok(());
     }
-    let look = async || Ok(kept_groups(&client.health().await?, node));
+    let look = async || Ok(kept_groups(&client.admin().health().await?, node));
     let kept = settle::poll("moving leaders off the node", asked.waiting.change_seconds, look).await?;
     let text = format!(
         "node {node} is drained, and keeps its replicas; undo it with `tidelog cluster drain {node} --undo`"

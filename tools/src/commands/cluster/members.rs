@@ -120,7 +120,7 @@ fn new_node(info: &ClusterInfo, folder: PathBuf, ca: PathBuf, base_port: Option<
 
 /// Cancels a removal, and waits until the node has its replicas again.
 async fn keep(client: &Client, node: NodeId, seconds: u64, output: &Output) -> Result<()> {
-    client.keep_node(node).await?;
+    client.admin().keep_node(node).await?;
     settle::all(client, "moving replicas back to the node", seconds, node).await?;
     print(node, "stays; `tidelog cluster rebalance --wait` waits until it has its share", None, output);
     Ok(())
@@ -132,7 +132,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
     let client = client(profile, remove.dir.as_deref()).await?;
     let state = |info: &ClusterInfo| settle::state(info, node);
     let stays = |info: &ClusterInfo| state(info) == Some(NodeState::Active);
-    let info = client.cluster().await?;
+    let info = client.admin().cluster().await?;
     match state(&info) {
         // `add-node` created this node, but it never became a member.
         None if !remove.cancel && info.current && is_created(remove.dir.as_deref(), node)? => {}
@@ -152,7 +152,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
                 let layout = remove.dir.as_deref().map(Layout::existing).transpose()?;
                 copies::suffice(&client, layout.as_ref(), node, Change::Restart).await?;
                 // A node that is being removed may leave at any moment, and the cluster would then refuse this.
-                client.drain_node(node, remove.force).await?;
+                client.admin().drain_node(node, remove.force).await?;
             }
             let what = "moving replicas off the node";
             let gone = |info: &ClusterInfo| settle::held(info, node).filter(|_| !stays(info));
@@ -160,7 +160,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
             if stays(&info) {
                 return Err(CliError::RemovalCancelled { node: node.get() });
             }
-            client.forget_node(node).await?;
+            client.admin().forget_node(node).await?;
         }
     }
     if let Some(dir) = &remove.dir

@@ -25,7 +25,10 @@ pub(crate) fn check(command: &Command, profile: &Path, is_named: bool) -> Result
         }
         return Ok(());
     }
-    if matches!(command, Command::Demo(_) | Command::Bench(Bench::Channels(_) | Bench::Failover(_))) {
+    if matches!(
+        command,
+        Command::Dev(_) | Command::Demo(_) | Command::Bench(Bench::Channels(_) | Bench::Failover(_))
+    ) {
         let other = "the new cluster that this command starts".to_owned();
         return Err(CliError::TwoClusters { profile: profile.to_owned(), other });
     }

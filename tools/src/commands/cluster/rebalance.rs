@@ -29,9 +29,9 @@ const SHOWN_MAX: usize = 50;
 pub(super) async fn run(asked: &Rebalance, client: &Client, output: &Output) -> Result<()> {
     let changes = changes(asked);
     for change in &changes {
-        client.change_balance(change.clone()).await?;
+        client.admin().change_balance(change.clone()).await?;
     }
-    let first = match client.balance_plan().await {
+    let first = match client.admin().balance_plan().await {
         Ok(plan) => plan,
         // The change is committed, whatever becomes of the plan.
         Err(error) if !changes.is_empty() => {
@@ -106,7 +106,7 @@ async fn wait(client: &Client, first: BalancePlan, seconds: u64) -> Result<Balan
         }
         bar.set_message(waiting_for);
         tokio::time::sleep(LOOK_EVERY).await;
-        answered = client.balance_plan().await;
+        answered = client.admin().balance_plan().await;
     };
     bar.finish_and_clear();
     result

@@ -32,7 +32,7 @@ pub(super) async fn until(
     missing: impl Fn(&ClusterInfo) -> Missing,
 ) -> Result<ClusterInfo> {
     let look = async || {
-        let info = client.cluster().await?;
+        let info = client.admin().cluster().await?;
         let missing =
             if info.current { missing(&info) } else { Some("a majority of the meta group".to_owned()) };
         Ok(missing.map_or(Look::Complete(info), Look::Missing))
@@ -94,7 +94,7 @@ pub(super) async fn all(client: &Client, what: &str, seconds: u64, node: NodeId)
             return Err(CliError::AlreadyRemoved { node: node.get() });
         }
         // A change has several steps. It is complete when no next step is planned.
-        match client.rebalance(true).await?.replicas.first() {
+        match client.admin().rebalance(true).await?.replicas.first() {
             None => return Ok(()),
             Some(next) if Instant::now() >= deadline => {
                 return Err(CliError::NotSettled { seconds, waiting_for: next.clone() });

@@ -46,7 +46,7 @@ pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
 
 async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
     let answered = match online::wait_for_answer(client, profile).await {
-        Ok(()) => client.cluster().await,
+        Ok(()) => client.admin().cluster().await,
         Err(CliError::Client(error)) => Err(error),
         Err(error) => return Err(error),
     };
@@ -73,7 +73,7 @@ async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
     // A change has several steps. Between two of them every group has its intended members, so only
     // a plan for the next step shows that the change goes on.
     let planned = match info.as_ref().is_some_and(|info| info.current) {
-        true => client.rebalance(true).await.map(|balance| balance.replicas),
+        true => client.admin().rebalance(true).await.map(|balance| balance.replicas),
         false => Ok(Vec::new()),
     };
     let planned = planned.unwrap_or_else(|error| vec![format!("unknown: {error}")]);

@@ -11,14 +11,14 @@ use crate::output::{Output, or_dash, table};
 
 pub(super) async fn run(zone: Zone, client: &Client, output: &Output) -> Result<()> {
     match zone {
-        Zone::List => list(&client.cluster().await?, output),
+        Zone::List => list(&client.admin().cluster().await?, output),
         Zone::Add { name } => {
-            client.add_zone(&name).await?;
+            client.admin().add_zone(&name).await?;
             output.show(&format!("zone {name} is declared"), &json!({ "zone": name }));
         }
         Zone::Remove { name } => {
-            let info = client.cluster().await?;
-            client.remove_zone(&name).await?;
+            let info = client.admin().cluster().await?;
+            client.admin().remove_zone(&name).await?;
             let warning = (info.current && !info.zones.contains(&name)).then(|| {
                 format!("there was no such zone: {}", instead_of(&name, &info.zones.into_iter().collect()))
             });

@@ -130,7 +130,7 @@ struct Report {
 impl Selection {
     /// The selected queues that may have dead letters, by channel and partition.
     async fn queues(&self, client: &Client) -> Result<Vec<Queue>> {
-        let Some(group) = client.share_group(&self.name).await? else {
+        let Some(group) = client.admin().share_group(&self.name).await? else {
             return Err(CliError::NoShareGroup { name: self.name.clone() });
         };
         let names = channel_names(client).await?;

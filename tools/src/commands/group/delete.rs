@@ -20,27 +20,27 @@ const NAMED_MAX: usize = 20;
 
 pub(super) async fn one(client: &Client, name: String, consent: Consent, output: &Output) -> Result<()> {
     // The deletion of a missing group succeeds, so that the client can repeat it.
-    let Some(group) = client.consumer_group(&name).await? else {
-        let Some(group) = client.share_group(&name).await? else {
+    let Some(group) = client.admin().consumer_group(&name).await? else {
+        let Some(group) = client.admin().share_group(&name).await? else {
             return Err(OperationError::NoGroup { name }.into());
         };
         if consent.is_needed() {
             ask_for_share_group(client, &name, &group).await?;
         }
-        client.delete_share_group(&name, None).await?;
+        client.admin().delete_share_group(&name, None).await?;
         output.show(&printable(&format!("deleted share group {name}")), &json!({ "group": name }));
         return Ok(());
     };
     if consent.is_needed() {
         ask_for_consumer_group(client, &name, &group).await?;
     }
-    client.delete_consumer_group(&name).await?;
+    client.admin().delete_consumer_group(&name).await?;
     output.show(&format!("deleted consumer group {name}"), &json!({ "group": name }));
     Ok(())
 }
 
 async fn ask_for_consumer_group(client: &Client, name: &str, group: &ConsumerGroupInfo) -> Result<()> {
-    let lag = fact(client.group_lag(name)).await.flatten().and_then(|detail| detail.lag.records);
+    let lag = fact(client.admin().group_lag(name)).await.flatten().and_then(|detail| detail.lag.records);
     let facts = vec![
         ("deletes", Some(format!("its offsets in {} partitions", group.partitions.len()))),
         ("lag", lag.map(|records| format!("{records} records"))),
@@ -77,7 +77,7 @@ pub(super) async fn empty(
     output: &Output,
 ) -> Result<()> {
     let mut chosen = Vec::new();
-    for (stored_by, groups) in client.consumer_groups_by_raft_group().await? {
+    for (stored_by, groups) in client.admin().consumer_groups_by_raft_group().await? {
         let unused = groups.into_iter().filter(|group| group.members == 0 && group.name.starts_with(prefix));
         chosen.push((stored_by, unused.map(|group| group.name).collect::<Vec<_>>()));
     }
@@ -89,7 +89,7 @@ pub(super) async fn empty(
     }
     if apply {
         let delete = |(stored_by, names): (_, Vec<String>)| async move {
-            client.delete_empty_consumer_groups(stored_by, &names).await
+            client.admin().delete_empty_consumer_groups(stored_by, &names).await
         };
         let deleted = progress::during("deleting consumer groups", each(chosen, ASKED_AT_ONCE, delete)).await;
         let state = format!("some of the {planned} consumer groups may be deleted");

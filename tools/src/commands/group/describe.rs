@@ -14,13 +14,13 @@ use crate::error::Result;
 use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
 
 pub(super) async fn describe(client: &Client, name: String, output: &Output) -> Result<()> {
-    let Some(group) = client.consumer_group(&name).await? else {
-        let Some(group) = client.share_group(&name).await? else {
+    let Some(group) = client.admin().consumer_group(&name).await? else {
+        let Some(group) = client.admin().share_group(&name).await? else {
             return Err(OperationError::NoGroup { name }.into());
         };
         return queues::describe(client, &name, group, output).await;
     };
-    let Some(GroupLagDetail { lag, partitions }) = client.group_lag(&name).await? else {
+    let Some(GroupLagDetail { lag, partitions }) = client.admin().group_lag(&name).await? else {
         return Err(OperationError::NoGroup { name }.into());
     };
     let ConsumerGroupInfo { state, assignor, members, partitions: assigned } = group;

@@ -31,14 +31,14 @@ const COUNTS: [Count; 7] = [
 ];
 
 pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
-    let GroupLags { groups: lags, complete } = client.group_lags().await?;
+    let GroupLags { groups: lags, complete } = client.admin().group_lags().await?;
     let measured =
         |GroupLag { name, state, members, .. }: GroupLag| ConsumerGroupSummary { name, state, members };
     let measured: Vec<_> = lags.iter().cloned().map(measured).collect();
     // A coordinator that has just been missed would delay the list until its timeout.
     let current = if complete { current_groups(client, &measured).await } else { None };
     let wait = if current.is_some() { Duration::MAX } else { SHARE_GROUPS_WAIT };
-    let shared = tokio::time::timeout(wait, client.share_groups()).await.ok().and_then(Result::ok);
+    let shared = tokio::time::timeout(wait, client.admin().share_groups()).await.ok().and_then(Result::ok);
     let complete = current.is_some() && shared.is_some();
     let groups = current.unwrap_or(measured);
     let lags: BTreeMap<&str, &GroupLag> = lags.iter().map(|lag| (lag.name.as_str(), lag)).collect();
@@ -54,7 +54,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let shared = match shared {
         Some(shared) if !shared.is_empty() => {
             // Without an answer the numbers are unknown, like a lag. The list is still complete.
-            let usage = tokio::time::timeout(wait, Box::pin(client.queue_usage())).await;
+            let usage = tokio::time::timeout(wait, Box::pin(client.admin().queue_usage())).await;
             let (table, views) = with_numbers(&shared, &usage.ok().and_then(Result::ok).unwrap_or_default());
             text = format!("{text}\n\n{table}");
             Some(views)
@@ -99,7 +99,7 @@ async fn current_groups(
     client: &Client,
     measured: &[ConsumerGroupSummary],
 ) -> Option<Vec<ConsumerGroupSummary>> {
-    match client.consumer_groups().await {
+    match client.admin().consumer_groups().await {
         Err(error) if error.reply().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
             Some(measured.to_vec())
         }

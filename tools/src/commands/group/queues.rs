@@ -87,21 +87,21 @@ pub(crate) struct Configure {
 
 pub(super) async fn configure(client: &Client, configure: Configure, output: &Output) -> Result<()> {
     let Configure { name, set, reset, kafka_defaults } = configure;
-    let is_new = !client.share_groups().await?.iter().any(|group| group.name == name);
-    if is_new && client.consumer_group(&name).await?.is_some() {
+    let is_new = !client.admin().share_groups().await?.iter().any(|group| group.name == name);
+    if is_new && client.admin().consumer_group(&name).await?.is_some() {
         return Err(CliError::NoShareGroup { name });
     }
     // The last value of a setting counts.
     let set = Vec::from_iter(BTreeMap::from_iter(set));
     if is_new && !kafka_defaults {
-        match Box::pin(client.create_share_group(&name, &set)).await {
+        match Box::pin(client.admin().create_share_group(&name, &set)).await {
             // This error would advise to run this very command.
             Err(ClientError::GroupNotCreated { source, .. }) => return Err((*source).into()),
             created => created?,
         }
     }
     let target = set.iter().find(|(name, value)| name == DEAD_LETTER_CHANNEL && !value.is_empty()).cloned();
-    client.configure_share_group(&name, set, reset).await?;
+    client.admin().configure_share_group(&name, set, reset).await?;
     let mut warning = None;
     if let Some((_, target)) = target
         && matches!(client.channel(&target).await, Err(ClientError::UnknownChannel { .. }))

@@ -303,7 +303,7 @@ impl Shift<'_> {
     async fn is_empty(&mut self) -> Result<bool> {
         let (client, supervisor) = (self.client, self.supervisor.clone());
         let Launcher { channel, group, .. } = &supervisor.launcher;
-        let asking = async { Ok((client.share_group(group).await?, client.channel(channel).await?)) };
+        let asking = async { Ok((client.admin().share_group(group).await?, client.channel(channel).await?)) };
         let (group, channel) = tokio::select! {
             found = Box::pin(asking) => match found {
                 Ok(found) => found,

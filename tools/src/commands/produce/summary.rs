@@ -22,6 +22,9 @@ pub(crate) struct Summary {
     /// The counts of each partition, if there are several.
     #[serde(skip_serializing_if = "is_one")]
     pub(crate) partitions: Vec<PartitionSummary>,
+    /// After the conflict of a conditional append, the offset at which the partition ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) end: Option<Offset>,
     /// Why some records were not acknowledged, and their outcome.
     #[serde(flatten)]
     pub(crate) failure: Option<Failure>,

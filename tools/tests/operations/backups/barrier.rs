@@ -38,7 +38,7 @@ pub(super) async fn take_step(
 
 async fn save(client: &Client, step: BackupStep) {
     for _ in 0..120 {
-        match client.back_up(step.clone()).await.unwrap() {
+        match client.admin().back_up(step.clone()).await.unwrap() {
             BackupProgress::Working { .. } => {}
             BackupProgress::Failed { reason, .. } => panic!("{reason}"),
             BackupProgress::Saved { .. } | BackupProgress::Complete { .. } => return,
@@ -64,7 +64,7 @@ async fn a_restore_takes_all_readers_from_the_first_copy_and_the_logs_from_the_s
         accept(&client, "senders", "jobs", 3).await;
         cluster.json(&["cursor", "set", "jobs", "mirror", position]);
         cluster.json(&["group", "reset", "billing", "--channel", "jobs", "--to", position, "--apply"]);
-        for group in client.archive().await.unwrap().groups {
+        for group in client.admin().archive().await.unwrap().groups {
             let (term, index) = take_step(&client, token, group, BarrierStep::Note).await.unwrap().unwrap();
             save(&client, step(token, group, Vec::new())).await;
             saved.push((group, term, index));

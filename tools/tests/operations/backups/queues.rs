@@ -27,13 +27,13 @@ pub(super) fn client_of(cluster: &Cluster) -> Client {
 
 async fn subscribe(client: &Client, group: &str, channel: &str, start: u64) {
     let log = client.log(channel, 0).await.unwrap();
-    client.subscribe(group, channel, &[(log, Offset(start))]).await.unwrap();
+    client.admin().subscribe(group, channel, &[(log, Offset(start))]).await.unwrap();
 }
 
 /// The queue of a group in the only partition of a channel.
 async fn queue(client: &Client, group: &str, channel: &str) -> Option<QueueInfo> {
     let log = client.log(channel, 0).await.unwrap();
-    client.share_group(group).await.unwrap()?.queues.into_iter().find(|queue| queue.log == log)
+    client.admin().share_group(group).await.unwrap()?.queues.into_iter().find(|queue| queue.log == log)
 }
 
 /// The first unfinished offset of that queue.
@@ -56,6 +56,7 @@ async fn next_job(client: &Client, channel: &str, kind: AcknowledgeType) -> Job 
 async fn retry(client: &Client, channel: &str) -> Settled {
     let log = client.log(channel, 0).await.unwrap();
     client
+        .admin()
         .settle_dead_letters("senders", channel, log, &[Offset::ZERO], DeadLetterAction::Retry)
         .await
         .unwrap()
@@ -76,7 +77,7 @@ pub(super) async fn accept(client: &Client, group: &str, channel: &str, count: u
 }
 
 async fn removes_finished(client: &Client, channel: &str) -> bool {
-    let settings = client.settings(channel).await.unwrap();
+    let settings = client.admin().settings(channel).await.unwrap();
     settings.iter().any(|setting| setting.name == "retention.finished" && setting.value == "true")
 }
 
@@ -94,7 +95,7 @@ async fn backed_up_jobs() -> (Cluster, tempfile::TempDir, String) {
         cluster.send("jobs", &records(job..job + 1));
     }
     subscribe(&client, "auditors", "jobs", 2).await;
-    client.subscribe("auditors", "reports", &[]).await.unwrap();
+    client.admin().subscribe("auditors", "reports", &[]).await.unwrap();
     accept(&client, "senders", "jobs", 6).await;
     cluster.json(&["backup", "--name", "monday"]);
     (cluster, store, url)
@@ -114,7 +115,7 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
     new.delete("jobs");
 
     // A consumer group has taken a name, so nothing may remove the records that this share group needs.
-    client.delete_share_group("auditors", None).await.unwrap();
+    client.admin().delete_share_group("auditors", None).await.unwrap();
     new.create("reports", &[]);
     new.send("reports", &records(0..3));
     new.json(&["group", "reset", "auditors", "--channel", "reports", "--to", "0", "--apply"]);
@@ -122,7 +123,7 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
     assert!(has_line(&partly, "missing", &["share group auditors", "`jobs`"]), "{partly}");
     assert!(!removes_finished(&client, "jobs").await, "{partly}");
 
-    client.delete_consumer_group("auditors").await.unwrap();
+    client.admin().delete_consumer_group("auditors").await.unwrap();
     let whole = new.json(&[&["restore"], &monday[..]].concat());
     assert_eq!(
         (&whole["share_groups"], &whole["may_lack_dead_letters"]),
@@ -136,7 +137,7 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
         Some(0),
         "a later channel begins at its first record"
     );
-    let settings = client.share_group("senders").await.unwrap().unwrap().settings;
+    let settings = client.admin().share_group("senders").await.unwrap().unwrap().settings;
     assert!(settings.iter().any(|own| own.name == DEAD_LETTER_CHANNEL && own.value == "dlq.senders"));
     assert_eq!(accept(&client, "senders", "jobs", 4).await, [6, 7, 8, 9]);
 }
@@ -183,7 +184,7 @@ async fn a_restore_replaces_a_queue_only_until_a_worker_has_used_it() {
     new.json(&monday);
     // As a worker does that comes before the restore.
     let subscribe_too_late = async || {
-        client.delete_share_group("auditors", Some("jobs")).await.unwrap();
+        client.admin().delete_share_group("auditors", Some("jobs")).await.unwrap();
         subscribe(&client, "auditors", "jobs", 9).await;
     };
 
@@ -274,7 +275,7 @@ async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_thos
     let both = new.json(&[&jobs[..], &["--channel", "dlq.senders"]].concat());
     assert!(both["queue_notes"] == json!([]) && removes_finished(&client, "jobs").await, "{both}");
     let log = client.log("jobs", 0).await.unwrap();
-    let listed = client.dead_letters("senders", "jobs", log, Offset::ZERO, 10, true).await.unwrap();
+    let listed = client.admin().dead_letters("senders", "jobs", log, Offset::ZERO, 10, true).await.unwrap();
     assert_eq!(Vec::from_iter(listed.into_iter().map(|dead| dead.report?.exit_code)), [Some(65); 2]);
     run_from_letter(&client).await;
 }
@@ -303,7 +304,7 @@ fn lose_first_segment(store: &Path, log: LogId) {
 /// The logs in which the dead letters of `senders` in `jobs` have their letters.
 async fn logs_of_letters(client: &Client) -> Vec<Option<LogId>> {
     let log = client.log("jobs", 0).await.unwrap();
-    let listed = client.dead_letters("senders", "jobs", log, Offset::ZERO, 10, false).await.unwrap();
+    let listed = client.admin().dead_letters("senders", "jobs", log, Offset::ZERO, 10, false).await.unwrap();
     listed.into_iter().map(|dead| dead.letter.map(|(log, _)| log)).collect()
 }
 
@@ -344,12 +345,16 @@ async fn a_deleted_group_returns_to_its_original_channel_with_its_dead_letters()
     let (cluster, _store, _) = backed_up_dead_letters().await;
     let (client, jobs) = (client_of(&cluster), ["restore", "--backup", "night", "--channel", "jobs"]);
 
-    client.delete_share_group("senders", Some("jobs")).await.unwrap();
-    client.reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset(2))]).await.unwrap();
+    client.admin().delete_share_group("senders", Some("jobs")).await.unwrap();
+    client
+        .admin()
+        .reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset(2))])
+        .await
+        .unwrap();
     let used = incomplete(&cluster, &jobs[1..]);
     assert!(has_line(&used, "missing", &["senders", "E3422"]), "{used}");
 
-    client.delete_share_group("senders", None).await.unwrap();
+    client.admin().delete_share_group("senders", None).await.unwrap();
     cluster.json(&jobs);
     run_from_letter(&client).await;
 }
@@ -385,6 +390,7 @@ async fn the_backup_of_a_channel_has_the_former_dead_letter_channel_while_a_job_
 
     let log = client.log("jobs", 0).await.unwrap();
     client
+        .admin()
         .settle_dead_letters("senders", "jobs", log, &[Offset(1)], DeadLetterAction::Discard)
         .await
         .unwrap();
@@ -429,16 +435,16 @@ async fn a_restore_fails_if_a_queue_in_use_lacks_the_dead_letters_of_its_source(
     new.json(&night);
     let behind_the_letters = [(client.log("jobs", 0).await.unwrap(), Offset(2))];
 
-    client.reset_queues("senders", &behind_the_letters).await.unwrap();
+    client.admin().reset_queues("senders", &behind_the_letters).await.unwrap();
     let repeated = new.json(&night);
     assert!(has_line(&repeated, "queue_notes", &["senders keeps the queues"]), "{repeated}");
 
-    client.delete_share_group("senders", Some("jobs")).await.unwrap();
-    client.reset_queues("senders", &behind_the_letters).await.unwrap();
+    client.admin().delete_share_group("senders", Some("jobs")).await.unwrap();
+    client.admin().reset_queues("senders", &behind_the_letters).await.unwrap();
     let lacking = incomplete(&new, &night[1..]);
     assert!(has_line(&lacking, "missing", &["senders", "E3422", "2 dead letters"]), "{lacking}");
 
-    client.delete_share_group("senders", None).await.unwrap();
+    client.admin().delete_share_group("senders", None).await.unwrap();
     new.json(&night);
     assert_eq!(queue(&client, "senders", "jobs").await.unwrap().dead_letters, 2);
 }
@@ -491,9 +497,9 @@ async fn a_restore_keeps_the_principal_of_letters_and_groups_without_subscriptio
     // This one still copies records, and has neither a dead-letter channel nor a principal.
     old.json(&["group", "configure", "silent"]);
     old.json(&["group", "configure", "silent", "--reset", DEAD_LETTER_CHANNEL]);
-    client.subscribe("emptied", "jobs", &[]).await.unwrap();
-    client.delete_share_group("emptied", Some("jobs")).await.unwrap();
-    let groups = client.share_groups().await.unwrap();
+    client.admin().subscribe("emptied", "jobs", &[]).await.unwrap();
+    client.admin().delete_share_group("emptied", Some("jobs")).await.unwrap();
+    let groups = client.admin().share_groups().await.unwrap();
     old.json(&["backup", "--name", "night"]);
     drop(old);
 
@@ -507,8 +513,8 @@ async fn a_restore_keeps_the_principal_of_letters_and_groups_without_subscriptio
         );
     }
     let client = client_of(&new);
-    assert_eq!(client.share_groups().await.unwrap(), groups);
-    let settings = client.share_group("senders").await.unwrap().unwrap().settings;
+    assert_eq!(client.admin().share_groups().await.unwrap(), groups);
+    let settings = client.admin().share_group("senders").await.unwrap().unwrap().settings;
     assert!(settings.iter().any(|own| own.name == PRINCIPAL && own.value == "user:alice"), "{settings:?}");
 }
 
@@ -533,7 +539,11 @@ async fn queues_of_the_running_cluster_stay_and_those_of_restored_channels_begin
     assert!(removes_finished(&client, "jobs").await, "{returned}");
 
     // An operator wants all records again.
-    client.reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset::ZERO)]).await.unwrap();
+    client
+        .admin()
+        .reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset::ZERO)])
+        .await
+        .unwrap();
     let repeated = cluster.json(&monday);
     assert!(has_line(&repeated, "queue_notes", &["senders keeps the queues"]), "{repeated}");
     assert_eq!(start(&client, "senders", "jobs").await, Some(0));

@@ -216,7 +216,7 @@ async fn a_step_saves_the_state_of_its_barrier() {
     let (name, channels, saved) = ("monday".to_owned(), Vec::new(), Vec::new());
     let step = BackupStep { name, token: 7, channels, reads_back: true, group, saved };
     for _ in 0..120 {
-        let progress = client.back_up(step.clone()).await.unwrap();
+        let progress = client.admin().back_up(step.clone()).await.unwrap();
         if !matches!(progress, BackupProgress::Working { .. }) {
             return assert_eq!(progress, BackupProgress::Saved { term, index });
         }

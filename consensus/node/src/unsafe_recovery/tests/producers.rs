@@ -136,3 +136,35 @@ fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames
     // On the same thread, raft-engine 0.4.2 would return the entries of the first raft log from its cache.
     assert!(std::thread::scope(|scope| scope.spawn(|| is_skipped(1)).join().unwrap()));
 }
+
+/// A recovery that took a refused append for a stored one would skip the entries that only the raft log has.
+#[test]
+fn conditional_appends_are_replayed_with_their_conflicts() {
+    let append_if = |end: u64, sequence: i32| Command::AppendIf {
+        log: LOG,
+        append_time: NOW,
+        owner: BOB,
+        end: Offset(end),
+        key: None,
+        resumes: None,
+        batch: batch(sequence, "paid"),
+    };
+    let (_dir, data, storage) = formatted(&[GROUP]);
+    let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+    let mut machines = with_channel(&engine);
+    let mut entries = apply(&mut machines, vec![append_if(0, 0)]);
+    machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+    let mut without_producer = append_if(0, 0);
+    if let Command::AppendIf { batch, .. } = &mut without_producer {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        assert_eq!(builder.push(NOW, None, None, &[]), Ok(Pushed::Taken));
+        *batch = builder.build(None).unwrap().into_bytes();
+    }
+    entries.extend(apply(&mut machines, vec![without_producer, append_if(1, 1)]));
+    assert_eq!(machines.readers().reader(LOG).unwrap().end(), Offset(2));
+    commit(&storage, &engine, entries);
+    drop((machines, engine));
+    damage_checkpoints(&storage, &data);
+
+    assert!(!open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP));
+}

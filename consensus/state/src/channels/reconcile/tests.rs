@@ -31,6 +31,7 @@ impl Done {
                 | Command::Bundle { .. }
                 | Command::AppendAs { .. }
                 | Command::AppendOnce { .. }
+                | Command::AppendIf { .. }
                 | Command::Resume { .. }
                 | Command::Copy { .. }
                 | Command::Mirror { .. }

@@ -188,6 +188,9 @@ settings! {
     /// Refuses appends; open transactions may still end. It shows as `true` only once every partition refuses them. No prefix
     /// can have it. Kafka has no such setting.
     40 ReadOnly "read.only" since 2: Boolean, Is("false"), Honoured;
+    /// Stores the record of a Kafka client with the header `tidelog-expected-offset` only at that offset. Conditional appends
+    /// of other clients need no setting. Kafka has no such setting.
+    41 ConditionalAppend "conditional.append.enable" since 3: Boolean, Is("false"), Honoured;
 }
 
 impl Setting {

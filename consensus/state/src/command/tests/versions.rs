@@ -16,7 +16,8 @@ fn each_sample_keeps_its_apply_version_also_with_a_cause() {
         mirrors::golden(),
     ]
     .concat();
-    let third = [settings::golden(), events::golden_of_audit(), bundles::golden()].concat();
+    let third =
+        [settings::golden(), events::golden_of_audit(), bundles::golden(), golden_of_conditions()].concat();
     for (version, samples) in [(1, golden_of_first_release()), (2, second), (3, third)] {
         for (name, _, command) in samples {
             assert_eq!(command.since(), version, "{name}");
@@ -30,7 +31,11 @@ fn each_sample_keeps_its_apply_version_also_with_a_cause() {
 #[test]
 fn a_command_has_the_apply_version_of_its_newest_setting() {
     for &setting in Setting::ALL {
-        let version = if setting.number() <= 36 { 1 } else { 2 };
+        let version = match setting.number() {
+            ..=36 => 1,
+            37..=40 => 2,
+            _ => 3,
+        };
         let (old, new) = (Settings::from([(Setting::RetentionMs, 1)]), Settings::from([(setting, 1)]));
         let start = ChannelStart::Continue;
         let create = MetaCommand::CreateChannels { channels: Vec::new(), settings: new.clone(), start };

@@ -1,6 +1,7 @@
 //! The log of records that most programs use: appended, read, followed, trimmed, closed and
 //! crashed.
 
+mod conditions;
 mod reading;
 mod retention;
 

@@ -238,7 +238,7 @@ pub(super) async fn produce(visit: &Visit) -> Result<Outcome, Problem> {
             .collect(),
     }];
     let generation = Some(Generation(fields.number("generation")?));
-    let append = ChannelAppend { channel: name, generation, idempotency_key: None, records };
+    let append = ChannelAppend { generation, ..ChannelAppend::of(name, records) };
     let (partition, offset) =
         operations::append(&visit.caller, append).await?.places.pop().ok_or_else(Problem::unexpected)?;
     let (partition, offset) = (partition.to_string(), offset.to_string());

@@ -4,6 +4,7 @@ use tidelog_wire::ids::{Chain, NodeId, Offset, TimestampMs};
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::producer::Reporter;
 use crate::producer::{Delivery, NewRecord};
 use crate::tests::fake::{CHANNEL, FakeCluster, LOG};
 use crate::{Client, ClientOptions, ProducerOptions};
@@ -17,9 +18,9 @@ async fn in_flight(
     let (queue, queued) = mpsc::channel(1);
     let mut task = Task::new(producer.shared.clone(), 0, LOG, queued);
     let permit = producer.buffer.clone().acquire_owned().await.unwrap();
-    let (outcome, delivery) = oneshot::channel();
+    let (reporter, delivery) = Reporter::new(Arc::default());
     let record = NewRecord::value("flight 0");
-    task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, outcome }));
+    task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
     // Closing the queue ends the linger time.
     drop(queue);
     task.gather();
@@ -28,7 +29,7 @@ async fn in_flight(
     let until = Instant::now() + Duration::from_secs(60);
     let link = client.cluster.link(NodeId(0), until).await.unwrap();
     task.flights[0].attempt = Some(Attempt { link, awaited, until });
-    (task, answer, Delivery(delivery))
+    (task, answer, delivery)
 }
 
 fn no_node() -> ClientError {
@@ -42,7 +43,7 @@ async fn a_batch_with_an_outstanding_answer_may_have_committed() {
     let cluster = FakeCluster::start().await;
     let (mut task, _answer, delivery) = in_flight(&cluster).await;
     task.fail_all(&no_node());
-    let error = delivery.delivered().await.unwrap_err();
+    let error = delivery.await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
 }
 
@@ -58,14 +59,14 @@ async fn the_first_record_fails_with_the_error_itself() {
     let mut deliveries = Vec::new();
     for value in ["first", "second"] {
         let permit = producer.buffer.clone().acquire_owned().await.unwrap();
-        let (outcome, delivery) = oneshot::channel();
+        let (reporter, delivery) = Reporter::new(Arc::default());
         let record = NewRecord::value(value);
-        task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, outcome }));
-        deliveries.push(Delivery(delivery));
+        task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
+        deliveries.push(delivery);
     }
     task.fail_all(&no_node());
     for delivery in deliveries {
-        let error = delivery.delivered().await.unwrap_err();
+        let error = delivery.await.unwrap_err();
         assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
     }
 }
@@ -86,7 +87,7 @@ async fn an_acknowledgement_is_processed_before_a_retry() {
     answer.send(Ok(AnswerFrame { correlation: 1, answer: Ok(produced), payload: Bytes::new() })).unwrap();
     task.rewind(Duration::ZERO).await;
     task.fail_all(&no_node());
-    assert_eq!(delivery.delivered().await.unwrap().offset, Offset(7));
+    assert_eq!(delivery.await.unwrap().offset, Offset(7));
 }
 
 /// Regression: on a full disk, `tidelog produce` ended after 29 retries with "last error: no acknowledgement".
@@ -103,7 +104,7 @@ async fn a_timeout_names_the_last_refusal() {
         task.answered(Ok(Ok(AnswerFrame { correlation: 1, answer: Err(reply), payload: Bytes::new() })))
             .await;
 
-        let error = delivery.delivered().await.unwrap_err().to_string();
+        let error = delivery.await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(error.contains("nothing was done"), !is_uncertain, "{error}");
     }

@@ -4,13 +4,18 @@ use tidelog_wire::ids::{Generation, Offset, Partition};
 
 use super::frames;
 use crate::protocol::{
-    Answer, AppendRequest, AppendedPart, ErrorCode, ErrorReply, IdempotencyKey, Request, Retry,
+    Answer, AppendRequest, AppendedPart, Condition, ErrorCode, ErrorReply, IdempotencyKey, Request, Retry,
 };
 
 pub(super) fn requests() -> Vec<Request> {
     let key = Some(IdempotencyKey { id: [7; 16], content: 9, partitions: 3 });
     let batches = vec![(Partition(2), b"a batch".to_vec())];
-    vec![Request::Append(AppendRequest { generation: Generation(4), key, batches })]
+    let expected_end = Some(Offset(6));
+    vec![
+        Request::Append(AppendRequest { generation: Generation(4), key, expected_end, batches }),
+        Request::ProduceIf { log: super::LOG, condition: Condition::EndsAt(Offset(6)) },
+        Request::ProduceIf { log: super::LOG, condition: Condition::InHeaders },
+    ]
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
@@ -18,6 +23,11 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         Ok(AppendedPart::Stored { base_offset: Offset(5), duplicate: true }),
         Ok(AppendedPart::Reserved { partitions: 3 }),
         Err(ErrorReply::new(ErrorCode::KeyReused, &super::only_code(2180), Retry::Never)),
+        Err(ErrorReply::new(
+            ErrorCode::Conflict { expected: Offset(6), end: Offset(8) },
+            &super::only_code(2184),
+            Retry::Never,
+        )),
     ]))]
 }
 

@@ -52,7 +52,8 @@ impl World<'_> {
     /// Checks the jobs that a restore of everything has returned. Then restores and checks their other states.
     pub(in crate::disaster) async fn restore_jobs(&mut self, jobs: &Jobs, lost: &Lost) -> Result<()> {
         let group =
-            retry("describes a share group", async || self.site.client.share_group(BUSY).await).await?;
+            retry("describes a share group", async || self.site.client.admin().share_group(BUSY).await)
+                .await?;
         let own = group
             .into_iter()
             .flat_map(|group| group.settings)
@@ -153,7 +154,7 @@ impl World<'_> {
         for log in client.channel(channel).await?.partitions.iter().map(|partition| partition.log) {
             let mut from = Some(Offset::ZERO);
             while let Some(offset) = from {
-                let page = client.dead_letters(BUSY, channel, log, offset, u32::MAX, false).await?;
+                let page = client.admin().dead_letters(BUSY, channel, log, offset, u32::MAX, false).await?;
                 places.extend(page.iter().map(|dead| (log.partition.get(), dead.offset.get())));
                 from = page.last().map(|dead| dead.offset.plus(1));
             }

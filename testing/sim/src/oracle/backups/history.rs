@@ -133,6 +133,7 @@ impl Backups {
                 | Command::Resume { log, batch, .. }
                 | Command::AppendAs { log, batch, .. }
                 | Command::AppendOnce { log, batch, .. }
+                | Command::AppendIf { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, duplicate: false, .. },
             ) => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod committed_offsets;
+pub(crate) mod conditions;
 pub(crate) mod delivery;
 pub(crate) mod idempotency;
 pub(crate) mod membership;

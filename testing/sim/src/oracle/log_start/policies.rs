@@ -38,7 +38,8 @@ impl Policies {
     pub(super) fn change(&mut self, subject: Subject, set: &Settings, reset: &[Setting]) {
         let values = self.values.entry(subject).or_default();
         values.retain(|setting, _| !reset.contains(setting));
-        for (setting, value) in set.iter().filter(|(setting, _)| *setting != Setting::LastUsedMs) {
+        let ignored = [Setting::LastUsedMs, Setting::ConditionalAppend];
+        for (setting, value) in set.iter().filter(|(setting, _)| !ignored.contains(setting)) {
             if let Value::Number(number) = value {
                 values.insert(setting, *number);
             }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use chrono::Utc;
 use rskafka::BackoffConfig;
+use rskafka::client::error::{Error as ClientError, ProtocolError};
 use rskafka::client::partition::{Compression, OffsetAt, PartitionClient, UnknownTopicHandling};
 use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
 use rskafka::record::{Record, RecordAndOffset};
@@ -78,6 +79,9 @@ impl Driver {
         let topic = request["topic"].as_str().unwrap_or_default();
         match request["do"].as_str().unwrap_or_default() {
             "send" => self.send(topic, request).await,
+            // The client has no producer with a state.
+            "new_producer" => Ok(Value::Null),
+            "append" => self.append(topic, request).await,
             "read" => self.read(topic, number(&request["partition"])?).await,
             "join" => self.join(topic).await,
             "poll" => self.poll().await,
@@ -115,6 +119,26 @@ impl Driver {
         };
         self.partition(topic, number(&request["partition"])?).await?.produce(records, codec).await?;
         Ok(Value::Null)
+    }
+
+    /// Each call of the client sends one batch, and waits for its answer.
+    async fn append(&mut self, topic: &str, request: &Value) -> Result<Value, Failure> {
+        let partition = self.partition(topic, 0).await?;
+        let mut outcomes = Vec::new();
+        for fields in request["records"].as_array().ok_or("no records")? {
+            outcomes.push(match partition.produce(vec![record(fields)], Compression::NoCompression).await {
+                Ok(offsets) => json!({ "offset": offsets.first() }),
+                Err(
+                    error @ ClientError::ServerError {
+                        protocol_error: ProtocolError::OffsetOutOfRange, ..
+                    },
+                ) => {
+                    json!({ "conflict": error.to_string() })
+                }
+                Err(error) => json!({ "error": error.to_string() }),
+            });
+        }
+        Ok(outcomes.into())
     }
 
     async fn read(&mut self, topic: &str, partition: i32) -> Result<Value, Failure> {

@@ -32,8 +32,8 @@ pub(crate) async fn store(
     for record in records {
         (sent, last) = (sent + 1, Some(producer.send(record).await?));
     }
-    last.ok_or("there is no record to store")?.delivered().await?;
-    producer.flush().await;
+    last.ok_or("there is no record to store")?.await?;
+    producer.flush().await?;
     match producer.summary().records() {
         stored if stored == sent => Ok(()),
         stored => Err(format!("only {stored} of {sent} records are stored").into()),
@@ -47,7 +47,7 @@ pub(crate) async fn fill(profile: &Path, channel: &str, records: u64) -> Result<
 
 /// The only queue of `group`.
 pub(crate) async fn queue(client: &Client, group: &str) -> Result<QueueInfo> {
-    let described = client.share_group(group).await?.ok_or("the group does not exist")?;
+    let described = client.admin().share_group(group).await?.ok_or("the group does not exist")?;
     Ok(described.queues.into_iter().next().ok_or("the leader of the queue does not answer")?)
 }
 
@@ -107,7 +107,7 @@ impl Stepper for Producer {
         for _ in 0..records {
             sent.push(self.send(NewRecord::value(value.clone())).await?);
         }
-        let delivered = try_join_all(sent.into_iter().map(Delivery::delivered)).await?;
+        let delivered = try_join_all(sent).await?;
         Ok(delivered.iter().map(|delivered| delivered.offset.get()).collect())
     }
 

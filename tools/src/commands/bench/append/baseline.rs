@@ -125,14 +125,14 @@ impl Baseline {
 
     async fn client_echo(&mut self) -> Result<()> {
         let begun = Instant::now();
-        self.client.echo(self.leader, None, self.echo.clone()).await?;
+        self.client.admin().echo(self.leader, None, self.echo.clone()).await?;
         self.client_echo.push(begun.elapsed());
         Ok(())
     }
 
     async fn peer_echo(&mut self) -> Result<()> {
         let Some(peer) = self.peer else { return Ok(()) };
-        let ns = self.client.echo(self.leader, Some(peer), self.echo.clone()).await?;
+        let ns = self.client.admin().echo(self.leader, Some(peer), self.echo.clone()).await?;
         self.peer_echo.push(Duration::from_nanos(ns.unwrap_or_default()));
         Ok(())
     }

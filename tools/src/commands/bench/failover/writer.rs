@@ -127,7 +127,7 @@ async fn write(
         let written = locked(&ledger).send(writer);
         let record = NewRecord { partition: Some(partition), ..locked(&ledger).record(written, generation) };
         let begun = Instant::now();
-        let outcome = async { producer.send(record).await?.delivered().await }.await;
+        let outcome = async { producer.send(record).await?.await }.await;
         let ended = Instant::now();
         locked(&ledger).delivered(written, generation, &outcome);
         match outcome {
@@ -135,7 +135,8 @@ async fn write(
             Err(_) => tokio::time::sleep(AFTER_FAILURE).await,
         }
     }
-    producer.close().await;
+    // The ledger has the outcome of each record.
+    drop(producer.close().await);
 }
 
 async fn check(client: &Client, channel: &str, partition: u32, ledger: &Ledger) -> Result<Vec<Finding>> {

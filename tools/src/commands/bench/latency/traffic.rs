@@ -97,7 +97,7 @@ fn numbered(number: u64, partition: u32, filler: &[u8]) -> NewRecord {
 
 /// A consumer that has fetched from the partition of `probe`, and continues after it.
 async fn consumer_after(probe: Delivery, reader: Client, channel: String) -> Result<Consumer> {
-    let Delivered { partition, offset, .. } = probe.delivered().await?;
+    let Delivered { partition, offset, .. } = probe.await?;
     let mut consumer =
         reader.consumer(&channel, partition, Start::Offset(offset), ConsumerOptions::default()).await?;
     consumer.poll().await?;
@@ -134,7 +134,7 @@ async fn acknowledge(
 ) -> Stage {
     let awaiting = async {
         while let Some((number, delivery)) = unanswered.recv().await {
-            match delivery.delivered().await {
+            match delivery.await {
                 Ok(_) => recorder.record(number, window.start.elapsed()),
                 Err(error) => recorder.fail(&error),
             }

@@ -141,7 +141,7 @@ async fn read(
     let (mut contents, damaged) = (0_u64, found.damaged.len());
     while at < replica.end {
         let begun = Instant::now();
-        let verified = client.verify(replica.node, replica.log, at).await;
+        let verified = client.admin().verify(replica.node, replica.log, at).await;
         let part = verified.map_err(|error| error.to_string())?;
         let VerifiedPart { next, bytes, bad, compacted_to, tombstones_to, .. } = part;
         states.insert((compacted_to, tombstones_to));

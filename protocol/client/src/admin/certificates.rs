@@ -5,8 +5,8 @@ use tidelog_wire::certificates::{CertificateStatus, Revocation};
 use tidelog_wire::ids::{CertificateId, NodeId};
 use tokio::time::Instant;
 
-use crate::admin::ANOTHER_NODE;
-use crate::client::{Call, Client, Target};
+use super::{ANOTHER_NODE, Admin};
+use crate::client::{Call, Target};
 use crate::error::ClientError;
 
 /// The revoked certificates, as one node knows them.
@@ -18,14 +18,14 @@ pub struct RevokedCertificates {
     pub current: bool,
 }
 
-impl Client {
+impl Admin<'_> {
     /// Revokes a certificate. Succeeds if it is revoked already. On return, the revocation is durable on a quorum.
     ///
     /// # Errors
     /// [`ClientError::Refused`] without `force`, if a group would lose its majority or this client its access;
     /// [`ClientError::Timeout`].
     pub async fn revoke(
-        &self,
+        self,
         id: CertificateId,
         revocation: Revocation,
         force: bool,
@@ -37,7 +37,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn reinstate(&self, id: CertificateId) -> Result<(), ClientError> {
+    pub async fn reinstate(self, id: CertificateId) -> Result<(), ClientError> {
         self.change_access(AccessRequest::Reinstate { id }).await
     }
 
@@ -45,24 +45,25 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`]; [`ClientError::Timeout`] after a few seconds.
-    pub async fn revocations(&self, node: NodeId) -> Result<RevokedCertificates, ClientError> {
+    pub async fn revocations(self, node: NodeId) -> Result<RevokedCertificates, ClientError> {
         let request = typed::revocations();
-        let (revoked, current) = self.ask_with(&request, self.short_call(node, request.request())).await?;
+        let (revoked, current) =
+            self.client.ask_with(&request, self.short_call(node, request.request())).await?;
         Ok(RevokedCertificates { revoked, current })
     }
 
     /// Returns the certificates that `node` uses, and those of its clients.
     ///
     /// # Errors
-    /// As [`Client::revocations`].
-    pub async fn certificates(&self, node: NodeId) -> Result<CertificateStatus, ClientError> {
+    /// As [`Admin::revocations`].
+    pub async fn certificates(self, node: NodeId) -> Result<CertificateStatus, ClientError> {
         let request = typed::certificates();
-        self.ask_with(&request, self.short_call(node, request.request())).await
+        self.client.ask_with(&request, self.short_call(node, request.request())).await
     }
 
     /// A call that does not wait long for a node that is down.
-    pub(crate) fn short_call<'a>(&self, node: NodeId, request: &'a Request) -> Call<'a> {
-        let deadline = self.deadline().min(Instant::now() + ANOTHER_NODE);
-        Call { deadline, ..self.call_of(Target::Node(node), request) }
+    pub(crate) fn short_call<'a>(self, node: NodeId, request: &'a Request) -> Call<'a> {
+        let deadline = self.client.deadline().min(Instant::now() + ANOTHER_NODE);
+        Call { deadline, ..self.client.call_of(Target::Node(node), request) }
     }
 }

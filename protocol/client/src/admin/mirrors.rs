@@ -6,34 +6,35 @@ use tidelog_messages::protocol::{
     MirrorCreation, MirrorPlan, MirrorProblem, MirrorRequest, MirrorSpec, MirrorStatus, typed,
 };
 
-use crate::client::{Client, Target};
+use super::Admin;
+use crate::client::Target;
 use crate::error::ClientError;
 
-impl Client {
+impl Admin<'_> {
     /// Returns the state of one mirror, or of all. The patterns of `topics` select channels, and none selects all.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn mirror_status(
-        &self,
+        self,
         name: Option<String>,
         topics: Vec<String>,
         partitions: bool,
     ) -> Result<Vec<MirrorStatus>, ClientError> {
-        self.ask(Target::Any, typed::mirror_status(name, topics, partitions)).await
+        self.client.ask(Target::Any, typed::mirror_status(name, topics, partitions)).await
     }
 
-    /// Returns what [`Client::create_mirror`] would do, and what would go wrong.
+    /// Returns what [`Admin::create_mirror`] would do, and what would go wrong.
     ///
     /// # Errors
     /// [`ClientError::Refused`], also if the source does not answer; [`ClientError::Timeout`].
     pub async fn plan_mirror(
-        &self,
+        self,
         name: String,
         spec: MirrorSpec,
         adopt: bool,
     ) -> Result<MirrorPlan, ClientError> {
-        self.ask(Target::Any, typed::plan_mirror(name, spec, adopt)).await
+        self.client.ask(Target::Any, typed::plan_mirror(name, spec, adopt)).await
     }
 
     /// Creates a mirror, or changes what it copies, unless its plan forbids that.
@@ -41,12 +42,12 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the reason. [`ClientError::Timeout`]: repeat the call.
     pub async fn create_mirror(
-        &self,
+        self,
         name: String,
         spec: MirrorSpec,
         adopt: bool,
     ) -> Result<MirrorCreation, ClientError> {
-        self.ask(Target::Any, typed::create_mirror(name, spec, adopt)).await
+        self.client.ask(Target::Any, typed::create_mirror(name, spec, adopt)).await
     }
 
     /// Deletes channels, so that the mirror copies them anew. Returns their names, and why it has kept other ones.
@@ -54,27 +55,27 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the reason. [`ClientError::Timeout`]: the channels may have been deleted.
     pub async fn recopy(
-        &self,
+        self,
         name: String,
         topics: Vec<String>,
         accept_loss: bool,
     ) -> Result<(Vec<String>, Vec<MirrorProblem>), ClientError> {
-        self.ask(Target::Any, typed::recopy(name, topics, accept_loss)).await
+        self.client.ask(Target::Any, typed::recopy(name, topics, accept_loss)).await
     }
 
     /// Sends a `Pause` or a `Delete`. Returns the channels that it concerns.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason. [`ClientError::Timeout`]: the change may have been made.
-    pub async fn change_mirror(&self, change: MirrorRequest) -> Result<Vec<String>, ClientError> {
-        self.ask(Target::Any, typed::change_mirror(change)).await
+    pub async fn change_mirror(self, change: MirrorRequest) -> Result<Vec<String>, ClientError> {
+        self.client.ask(Target::Any, typed::change_mirror(change)).await
     }
 
     /// Returns the visible channels that take no records of clients, each with its mirror if it has one.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn unwritable_channels(&self) -> Result<Vec<(String, Option<String>)>, ClientError> {
-        self.ask(Target::Any, typed::unwritable_channels()).await
+    pub async fn unwritable_channels(self) -> Result<Vec<(String, Option<String>)>, ClientError> {
+        self.client.ask(Target::Any, typed::unwritable_channels()).await
     }
 }

@@ -17,15 +17,16 @@ use tidelog_messages::protocol::{
     EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, ProposedChange,
     QueueUsage, Request, Retry, typed,
 };
-use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
+use tidelog_wire::ids::{NodeId, TimestampMs};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin::{ANOTHER_NODE, content_of};
-use crate::client::{Call, Client, Target};
+use super::{ANOTHER_NODE, Admin};
+use crate::client::{Call, Target};
 use crate::cluster::{ASKED_MAX, CallError};
 use crate::error::ClientError;
 use crate::link::Lane;
+use crate::requests::content_of;
 
 /// How long a node that runs may take for its answer. It waits for the reports of frozen nodes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -51,7 +52,7 @@ impl Failures {
     }
 }
 
-impl Client {
+impl Admin<'_> {
     /// Returns the health verdict of the cluster. One running node suffices. [`Health::current`] is `false`
     /// only if no node with a current catalogue has answered.
     ///
@@ -60,9 +61,9 @@ impl Client {
     /// - [`ClientError::Unreachable`]: no node gave a verdict. The error names each address that was tried.
     /// - [`ClientError::Refused`]: the client lacks the permission to describe the cluster.
     /// - [`ClientError::Untrusted`], [`ClientError::WrongCluster`].
-    pub async fn health(&self) -> Result<Health, ClientError> {
+    pub async fn health(self) -> Result<Health, ClientError> {
         let request = typed::health();
-        let deadline = self.deadline();
+        let deadline = self.client.deadline();
         loop {
             match self.most_current(request.request()).await {
                 Ok((node, answer)) => return content_of(&request, node, answer),
@@ -80,8 +81,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example for an unknown number; [`ClientError::Timeout`];
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
-    pub async fn acknowledge_loss(&self, loss: u64) -> Result<(), ClientError> {
-        self.ask(Target::Any, typed::done(Request::Health(HealthRequest::Acknowledge { loss }))).await
+    pub async fn acknowledge_loss(self, loss: u64) -> Result<(), ClientError> {
+        self.client.ask(Target::Any, typed::done(Request::Health(HealthRequest::Acknowledge { loss }))).await
     }
 
     /// Confirms that it is `time` now. If the cluster doubts its clocks, it follows them, and removes records by age
@@ -90,8 +91,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example if the clocks differ from `time` by more than a minute;
     /// [`ClientError::Timeout`]; [`ClientError::MayHaveCommitted`]: repeat the call.
-    pub async fn confirm_time(&self, time: TimestampMs) -> Result<(), ClientError> {
-        self.ask(Target::Any, typed::done(Request::Health(HealthRequest::ConfirmTime { time }))).await
+    pub async fn confirm_time(self, time: TimestampMs) -> Result<(), ClientError> {
+        self.client.ask(Target::Any, typed::done(Request::Health(HealthRequest::ConfirmTime { time }))).await
     }
 
     /// Returns a part of the list of events. All nodes number the events alike, so a caller can continue
@@ -99,13 +100,13 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn events(&self, wanted: EventsRequest) -> Result<EventPage, ClientError> {
+    pub async fn events(self, wanted: EventsRequest) -> Result<EventPage, ClientError> {
         let request = typed::events(wanted);
         let wait = Duration::from_millis(wanted.wait_ms.into());
-        let deadline = self.deadline() + wait;
-        let attempt = self.attempt() + wait;
-        let call = Call { deadline, attempt, ..self.call_of(Target::Any, request.request()) };
-        let page = self.ask_with(&request, call).await?;
+        let deadline = self.client.deadline() + wait;
+        let attempt = self.client.attempt() + wait;
+        let call = Call { deadline, attempt, ..self.client.call_of(Target::Any, request.request()) };
+        let page = self.client.ask_with(&request, call).await?;
         if !page.current
             && let Ok((_, answer)) =
                 self.most_current(&Request::Events(EventsRequest { wait_ms: 0, ..wanted })).await
@@ -121,8 +122,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn channel_usage(&self) -> Result<Vec<ChannelUsage>, ClientError> {
-        self.ask(Target::Any, typed::channel_usage()).await
+    pub async fn channel_usage(self) -> Result<Vec<ChannelUsage>, ClientError> {
+        self.client.ask(Target::Any, typed::channel_usage()).await
     }
 
     /// Returns where the partitions of a channel start, and what holds each start. Leaves out a partition whose
@@ -130,70 +131,64 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, ClientError> {
-        self.ask(Target::Any, typed::log_starts(channel)).await
+    pub async fn log_starts(self, channel: &str) -> Result<Vec<LogStarts>, ClientError> {
+        self.client.ask(Target::Any, typed::log_starts(channel)).await
     }
 
-    /// Returns what [`Client::configure_channel`] would destroy. It needs the same permissions, and changes nothing.
+    /// Returns what [`Admin::configure_channel`] would destroy. It needs the same permissions, and changes nothing.
     ///
     /// # Errors
     /// [`ClientError::Refused`], also if the node would refuse the change; [`ClientError::Timeout`].
-    pub async fn preview_change(&self, change: ProposedChange) -> Result<ChangePreview, ClientError> {
-        self.ask(Target::Any, typed::preview(change)).await
+    pub async fn preview_change(self, change: ProposedChange) -> Result<ChangePreview, ClientError> {
+        self.client.ask(Target::Any, typed::preview(change)).await
     }
 
     /// Returns the lag of all consumer groups that the client may see.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn group_lags(&self) -> Result<GroupLags, ClientError> {
-        self.ask(Target::Any, typed::group_lags()).await
+    pub async fn group_lags(self) -> Result<GroupLags, ClientError> {
+        self.client.ask(Target::Any, typed::group_lags()).await
     }
 
     /// Returns the lag of one consumer group for each partition. `None` if the consumer group does not exist.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn group_lag(&self, name: &str) -> Result<Option<GroupLagDetail>, ClientError> {
-        self.ask(Target::Any, typed::group_lag(name)).await
+    pub async fn group_lag(self, name: &str) -> Result<Option<GroupLagDetail>, ClientError> {
+        self.client.ask(Target::Any, typed::group_lag(name)).await
     }
 
     /// Returns the sums of the work queues that the client may see, by share group and channel, and the stuck ones.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn queue_usage(&self) -> Result<QueueUsage, ClientError> {
-        self.ask(Target::Any, typed::queue_usage()).await
+    pub async fn queue_usage(self) -> Result<QueueUsage, ClientError> {
+        self.client.ask(Target::Any, typed::queue_usage()).await
     }
 
     /// Returns who reads a channel. [`ChannelReaders::unknown`] says why there may be further readers.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn channel_readers(&self, channel: &str) -> Result<ChannelReaders, ClientError> {
-        self.ask(Target::Any, typed::readers(channel)).await
+    pub async fn channel_readers(self, channel: &str) -> Result<ChannelReaders, ClientError> {
+        self.client.ask(Target::Any, typed::readers(channel)).await
     }
 
     /// Returns the open connections of clients to all nodes, and the nodes that have not answered.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn connections(&self, filter: ConnectionFilter) -> Result<ConnectionList, ClientError> {
-        self.ask(Target::Any, typed::connections(filter)).await
-    }
-
-    /// The id of the cluster, from the profile.
-    #[must_use]
-    pub fn cluster_id(&self) -> ClusterId {
-        self.cluster.profile.cluster
+    pub async fn connections(self, filter: ConnectionFilter) -> Result<ConnectionList, ClientError> {
+        self.client.ask(Target::Any, typed::connections(filter)).await
     }
 
     /// Returns the name of the cluster as one node knows it, or `None` if it has none. It needs no permission.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn cluster_name(&self) -> Result<Option<String>, ClientError> {
-        self.ask(Target::Any, typed::cluster_name(None)).await
+    pub async fn cluster_name(self) -> Result<Option<String>, ClientError> {
+        self.client.ask(Target::Any, typed::cluster_name(None)).await
     }
 
     /// Changes the name of the cluster.
@@ -201,16 +196,16 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], also until all nodes are upgraded; [`ClientError::Timeout`];
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
-    pub async fn rename_cluster(&self, name: &str) -> Result<(), ClientError> {
-        self.ask(Target::Any, typed::cluster_name(Some(name))).await.map(drop)
+    pub async fn rename_cluster(self, name: &str) -> Result<(), ClientError> {
+        self.client.ask(Target::Any, typed::cluster_name(Some(name))).await.map(drop)
     }
 
     /// Returns the cluster settings that the nodes use.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn cluster_config(&self) -> Result<ClusterConfig, ClientError> {
-        self.ask(Target::Any, typed::cluster_config()).await
+    pub async fn cluster_config(self) -> Result<ClusterConfig, ClientError> {
+        self.client.ask(Target::Any, typed::cluster_config()).await
     }
 
     /// Sets cluster settings, and leaves those in `unset` to the files of the nodes again. Only administrators may. All
@@ -220,30 +215,30 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::Timeout`]: nothing was changed. [`ClientError::MayHaveCommitted`]: repeat
     /// the call.
     pub async fn change_cluster_config(
-        &self,
+        self,
         set: Vec<(String, String)>,
         unset: Vec<String>,
     ) -> Result<ClusterConfig, ClientError> {
-        self.ask(Target::Any, typed::change_cluster_config(set, unset)).await
+        self.client.ask(Target::Any, typed::change_cluster_config(set, unset)).await
     }
 
     /// Undoes the last change of the cluster settings, which may be a revert.
     ///
     /// # Errors
-    /// As [`Client::change_cluster_config`]. After [`ClientError::MayHaveCommitted`], read the settings first.
-    pub async fn revert_cluster_config(&self) -> Result<ClusterConfig, ClientError> {
-        self.ask(Target::Any, typed::revert_cluster_config()).await
+    /// As [`Admin::change_cluster_config`]. After [`ClientError::MayHaveCommitted`], read the settings first.
+    pub async fn revert_cluster_config(self) -> Result<ClusterConfig, ClientError> {
+        self.client.ask(Target::Any, typed::revert_cluster_config()).await
     }
 
     /// Asks each node once, as described above. Returns the best answer with its node.
-    async fn most_current(&self, request: &Request) -> Result<(NodeId, Answer), ClientError> {
-        let mut until = self.deadline().max(Instant::now() + ANSWER_WITHIN);
+    async fn most_current(self, request: &Request) -> Result<(NodeId, Answer), ClientError> {
+        let mut until = self.client.deadline().max(Instant::now() + ANSWER_WITHIN);
         let (mut asked, mut running) = (BTreeSet::new(), JoinSet::new());
         let (mut best, mut failures) = (None::<(NodeId, Answer)>, Failures::default());
         loop {
-            for node in self.cluster.nodes_ever_named() {
+            for node in self.client.cluster.nodes_ever_named() {
                 if asked.len() < ASKED_MAX && asked.insert(node) {
-                    let (cluster, request) = (self.cluster.clone(), request.clone());
+                    let (cluster, request) = (self.client.cluster.clone(), request.clone());
                     running.spawn(async move {
                         (node, cluster.call(node, Lane::Control, &request, Bytes::new(), until).await)
                     });
@@ -258,7 +253,7 @@ impl Client {
                 Ok(Ok(answer)) if is_current(&answer) => return Ok((node, answer)),
                 Ok(Ok(answer)) => {
                     if let Answer::Health(health) = &answer {
-                        self.cluster.add_nodes(health.nodes.iter().map(|node| &node.info));
+                        self.client.cluster.add_nodes(health.nodes.iter().map(|node| &node.info));
                     }
                     until = until.min(Instant::now() + ANOTHER_NODE);
                     best =
@@ -271,13 +266,13 @@ impl Client {
                 Ok(Err(reply)) => {
                     failures
                         .tried
-                        .push(self.cluster.silence(node, &format!("says: {}", reply.code.reason())));
+                        .push(self.client.cluster.silence(node, &format!("says: {}", reply.code.reason())));
                 }
                 Err(CallError::Fatal(error)) => failures.lasting = failures.lasting.or(Some(*error)),
                 Err(CallError::Untrusted { reason }) => failures.untrusted.push(reason),
                 Err(CallError::NotSent { reason }) => failures.tried.push(reason),
                 Err(CallError::Sent { .. }) => {
-                    failures.tried.push(self.cluster.silence(node, "did not answer in time"));
+                    failures.tried.push(self.client.cluster.silence(node, "did not answer in time"));
                 }
             }
         }
@@ -298,8 +293,8 @@ fn breadth(answer: &Answer) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ClientOptions;
     use crate::tests::fake::FakeCluster;
+    use crate::{Client, ClientOptions};
 
     fn client(cluster: &FakeCluster) -> Client {
         let options = ClientOptions { request_timeout: Duration::from_secs(1), ..ClientOptions::default() };
@@ -313,9 +308,14 @@ mod tests {
         let client = Client::new(cluster.profile.clone(), ClientOptions::default()).unwrap();
         for leader in 0..3 {
             cluster.with(|state| state.leader = leader);
-            assert_eq!(client.health().await.unwrap().node, NodeId(leader));
+            assert_eq!(client.admin().health().await.unwrap().node, NodeId(leader));
             assert!(
-                client.events(EventsRequest { after: None, count: 1, wait_ms: 0 }).await.unwrap().current
+                client
+                    .admin()
+                    .events(EventsRequest { after: None, count: 1, wait_ms: 0 })
+                    .await
+                    .unwrap()
+                    .current
             );
         }
     }
@@ -325,7 +325,7 @@ mod tests {
         let cluster = FakeCluster::start().await;
         cluster.kill(0);
         cluster.kill(1);
-        let health = client(&cluster).health().await.unwrap();
+        let health = client(&cluster).admin().health().await.unwrap();
         assert_eq!((health.node, health.current), (NodeId(2), false));
     }
 
@@ -333,7 +333,7 @@ mod tests {
     async fn without_any_node_the_error_names_each_address() {
         let cluster = FakeCluster::start().await;
         (0..3).for_each(|node| cluster.kill(node));
-        let error = client(&cluster).health().await.unwrap_err();
+        let error = client(&cluster).admin().health().await.unwrap_err();
         assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
         for node in &cluster.profile.nodes {
             assert!(error.to_string().contains(&node.native), "{error}");

@@ -12,9 +12,10 @@ use tidelog_messages::protocol::{
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
-use crate::admin::leader_of;
-use crate::client::{Client, Target};
+use super::Admin;
+use crate::client::Target;
 use crate::error::ClientError;
+use crate::requests::leader_of;
 
 /// The setting of a share group that names its dead-letter channel.
 pub const DEAD_LETTER_CHANNEL: &str = "errors.deadletterqueue.topic.name";
@@ -23,21 +24,21 @@ pub(crate) const ITEMS_PER_REQUEST_MAX: usize = 2_048;
 /// How often the client tries to create a dead-letter channel while the outcome is unknown.
 const CREATIONS_MAX: u32 = 3;
 
-impl Client {
+impl Admin<'_> {
     /// Returns the share groups that this client may see, ordered by name.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn share_groups(&self) -> Result<Vec<ShareGroupSummary>, ClientError> {
-        self.ask(Target::Any, typed::share_groups()).await
+    pub async fn share_groups(self) -> Result<Vec<ShareGroupSummary>, ClientError> {
+        self.client.ask(Target::Any, typed::share_groups()).await
     }
 
     /// Returns one share group with its settings and queues. `None` if it does not exist.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn share_group(&self, group: &str) -> Result<Option<ShareGroupInfo>, ClientError> {
-        self.ask(Target::Any, typed::share_group(group)).await
+    pub async fn share_group(self, group: &str) -> Result<Option<ShareGroupInfo>, ClientError> {
+        self.client.ask(Target::Any, typed::share_group(group)).await
     }
 
     /// Sets the values in `set`, and the defaults of the settings in `reset`. Creates a missing group with Kafka's
@@ -47,7 +48,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for an unknown setting; [`ClientError::MayHaveCommitted`];
     /// [`ClientError::Timeout`].
     pub async fn configure_share_group(
-        &self,
+        self,
         group: &str,
         set: Vec<(String, String)>,
         reset: Vec<String>,
@@ -66,9 +67,9 @@ impl Client {
     /// # Errors
     /// - [`ClientError::NoDeadLetterName`]: nothing was created.
     /// - [`ClientError::GroupNotCreated`]: the channel may exist. A repeated call completes the work.
-    /// - Those of [`Client::share_groups`].
+    /// - Those of [`Admin::share_groups`].
     pub async fn create_share_group(
-        &self,
+        self,
         group: &str,
         settings: &[(String, String)],
     ) -> Result<(), ClientError> {
@@ -94,8 +95,8 @@ impl Client {
     }
 
     /// Creates a channel with one partition, unless it exists.
-    async fn ensure_channel(&self, name: &str) -> Result<(), ClientError> {
-        match self.active_channel(name).await {
+    async fn ensure_channel(self, name: &str) -> Result<(), ClientError> {
+        match self.client.active_channel(name).await {
             Err(ClientError::UnknownChannel { .. }) => {}
             found => return found.map(drop),
         }
@@ -121,7 +122,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for the name of a consumer group; [`ClientError::MayHaveCommitted`];
     /// [`ClientError::Timeout`]. A repeated call completes the work.
     pub async fn subscribe(
-        &self,
+        self,
         group: &str,
         channel: &str,
         starts: &[(LogId, Offset)],
@@ -137,7 +138,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the group has members, or locked or dead records in these logs;
     /// [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`]. Some queues may have been reset before the error.
-    pub async fn reset_queues(&self, group: &str, starts: &[(LogId, Offset)]) -> Result<(), ClientError> {
+    pub async fn reset_queues(self, group: &str, starts: &[(LogId, Offset)]) -> Result<(), ClientError> {
         for starts in starts.chunks(ITEMS_PER_REQUEST_MAX) {
             self.change_queues(QueueRequest::Reset { group: group.to_owned(), starts: starts.to_vec() })
                 .await?;
@@ -152,7 +153,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`].
     pub async fn dead_letters(
-        &self,
+        self,
         group: &str,
         channel: &str,
         log: LogId,
@@ -160,7 +161,9 @@ impl Client {
         count: u32,
         with_reports: bool,
     ) -> Result<Vec<DeadLetterInfo>, ClientError> {
-        self.ask(leader_of(channel, log), typed::dead_letters(group, log, from, count, with_reports)).await
+        self.client
+            .ask(leader_of(channel, log), typed::dead_letters(group, log, from, count, with_reports))
+            .await
     }
 
     /// Retries or discards the dead letters of one log with these offsets. Other offsets stay as they are, so no accepted
@@ -173,7 +176,7 @@ impl Client {
     /// [`ClientError::Timeout`], also while the queue has no space. With more than 2,048 offsets, some may be settled before
     /// the error.
     pub async fn settle_dead_letters(
-        &self,
+        self,
         group: &str,
         channel: &str,
         log: LogId,
@@ -183,7 +186,7 @@ impl Client {
         let mut all = Settled::default();
         for offsets in offsets.chunks(DEAD_LETTERS_PER_REQUEST_MAX) {
             let request = typed::settle_dead_letters(group, log, offsets.to_vec(), action);
-            let part = self.ask(leader_of(channel, log), request).await?;
+            let part = self.client.ask(leader_of(channel, log), request).await?;
             all.done.extend(part.done);
             all.gone.extend(part.gone);
         }
@@ -194,14 +197,14 @@ impl Client {
     /// dead-letter channel stays.
     ///
     /// # Errors
-    /// As [`Client::reset_queues`].
-    pub async fn delete_share_group(&self, group: &str, channel: Option<&str>) -> Result<(), ClientError> {
+    /// As [`Admin::reset_queues`].
+    pub async fn delete_share_group(self, group: &str, channel: Option<&str>) -> Result<(), ClientError> {
         let (group, channel) = (group.to_owned(), channel.map(str::to_owned));
         self.change_queues(QueueRequest::Delete { group, channel }).await
     }
 
-    async fn change_queues(&self, request: QueueRequest) -> Result<(), ClientError> {
-        self.ask(Target::Any, typed::done(Request::Queues(request))).await
+    async fn change_queues(self, request: QueueRequest) -> Result<(), ClientError> {
+        self.client.ask(Target::Any, typed::done(Request::Queues(request))).await
     }
 }
 
