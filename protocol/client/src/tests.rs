@@ -154,7 +154,7 @@ async fn each_flush_and_the_close_report_a_failure_until_the_caller_takes_it() {
     let producer = client(&cluster).producer(CHANNEL, ProducerOptions::default()).await.unwrap();
     let lose_one = async || {
         cluster.with(|state| {
-            state.faults.push_back(Fault::Refuse(refusal(ErrorCode::InvalidBatch, Retry::Never)))
+            state.faults.push_back(Fault::Refuse(refusal(ErrorCode::InvalidBatch, Retry::Never)));
         });
         drop(producer.send(NewRecord::value("refused")).await.unwrap());
     };

@@ -55,7 +55,7 @@ impl ClusterUrl {
             match parameter.split_once('=') {
                 Some(("ca", path)) if ca.is_none() => ca = Some(decoded(path)?.into()),
                 Some(("token_file", path)) if login.is_none() => {
-                    login = Some(Login::token_file(decoded(path)?))
+                    login = Some(Login::token_file(decoded(path)?));
                 }
                 Some(("ca" | "token_file", _)) => return Err("it has two logins or two authorities"),
                 Some(_) | None => return Err("it has another parameter than `ca` and `token_file`"),

@@ -65,7 +65,7 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             let new = |name| NewChannel { name, partitions, replicas, segment_bytes: None };
             match (names.as_slice(), count) {
                 ([name], None) => {
-                    create_one(client, new(name.clone()), options, if_not_exists, output).await?
+                    create_one(client, new(name.clone()), options, if_not_exists, output).await?;
                 }
                 (_, None) => {
                     let channels = names.into_iter().map(new);
