@@ -3,12 +3,12 @@
 //! ```text
 //! tidelog dev -- cargo run -p tidelog-examples --bin client
 //! ```
+#![expect(clippy::disallowed_methods, reason = "`tidelog dev` passes the URL in the environment")]
 
 use futures_util::TryStreamExt as _;
 use tidelog_client::{Client, ClientError, NewChannel, NewRecord, ProducerOptions, StreamOptions};
 
 #[tokio::main]
-#[expect(clippy::disallowed_methods, reason = "`tidelog dev` passes the URL in the environment")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(&std::env::var("TIDELOG_URL")?).await?;
     let orders = NewChannel { name: "orders".into(), partitions: 1, replicas: None, segment_bytes: None };
