@@ -52,7 +52,8 @@ pub struct ChannelRecord {
 /// An error does not end the stream: poll it again, and it continues at the same record. There are two exceptions:
 /// - If retention has removed the next records of a partition, the error has [`ErrorCode::OffsetOutOfRange`]. The stream then
 ///   continues at the oldest record.
-/// - After [`ClientError::ChannelChanged`] or [`ClientError::UnknownChannel`], the channel is deleted, and the stream ends.
+/// - After [`ClientError::ChannelChanged`], [`ClientError::UnknownChannel`] or [`ErrorCode::UnknownChannel`], the channel is
+///   deleted, and the stream ends.
 ///
 /// Each partition has a fetch of its own. Beyond 128 partitions on one node they take turns, so a record may be late by
 /// [`ConsumerOptions::max_wait`], or by 25 ms for each 128 partitions if that is more.
@@ -139,6 +140,16 @@ impl Client {
         Ok(of_channel.filter_map(|partition| Some((partition.log, partition.committed?))).collect())
     }
 
+    /// How long a fetch may wait for records. If the partitions take turns, a fetch must get its turn before its time is over.
+    fn fetch_wait(&self, max_wait: Duration, partitions: u32) -> Duration {
+        let turns = partitions.div_ceil(FETCHES_AT_ONCE);
+        if turns == 1 {
+            return max_wait;
+        }
+        let all_turns = max_wait.min(self.attempt() / 2);
+        (all_turns / turns).max(TURN_MIN)
+    }
+
     /// A consumer for each partition of the channel from the number `first` on.
     async fn consumers(
         &self,
@@ -149,8 +160,7 @@ impl Client {
     ) -> Result<Vec<Consumer>, ClientError> {
         let partitions = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX).max(1);
         let max_bytes = options.max_bytes.min((FETCH_BYTES / partitions).max(FETCH_BYTES_MIN));
-        let turn = options.max_wait / partitions.div_ceil(FETCHES_AT_ONCE);
-        let max_wait = options.max_wait.min(turn.max(TURN_MIN));
+        let max_wait = self.fetch_wait(options.max_wait, partitions);
         let logs: Vec<LogId> = info.partitions.iter().skip(first).map(|partition| partition.log).collect();
 
         let mut consumers = Vec::with_capacity(logs.len());
@@ -225,10 +235,7 @@ impl Stream for ChannelStream {
                 Some(Event::Polled(polled)) => self.buffered = Some(polled),
                 Some(Event::Added(consumers)) => self.add(consumers),
                 Some(Event::Failed(error)) => {
-                    if matches!(
-                        error,
-                        ClientError::ChannelChanged { .. } | ClientError::UnknownChannel { .. }
-                    ) {
+                    if is_deletion(&error) {
                         self.sources.clear();
                     }
                     return Poll::Ready(Some(Err(error)));
@@ -237,6 +244,12 @@ impl Stream for ChannelStream {
             }
         }
     }
+}
+
+/// Whether the error shows that the channel of the stream is gone.
+fn is_deletion(error: &ClientError) -> bool {
+    matches!(error, ClientError::ChannelChanged { .. } | ClientError::UnknownChannel { .. })
+        || error.reply().is_some_and(|reply| reply.code == ErrorCode::UnknownChannel)
 }
 
 /// Polls a consumer for ever.
