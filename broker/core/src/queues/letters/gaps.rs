@@ -97,7 +97,7 @@ fn unread_letters(
 }
 
 impl WorkQueues<'_> {
-    /// Answers [`QueueRequest::CheckLetters`]. A failed read ends the list.
+    /// Answers `QueueRequest::CheckLetters`. A failed read ends the list.
     pub(in crate::queues) async fn check_letters(
         self,
         log: LogId,

@@ -157,7 +157,7 @@ impl WorkQueues<'_> {
         }
     }
 
-    /// Answers [`QueueRequest::Relink`]. The client vouches that the `copies` are true, so it must be an administrator.
+    /// Answers `QueueRequest::Relink`. The client vouches that the `copies` are true, so it must be an administrator.
     pub(in crate::queues) async fn relink(
         self,
         group: &str,
@@ -211,7 +211,7 @@ impl WorkQueues<'_> {
         Ok(found.ok_or_else(|| not_ready!("log {}", key.log))?.unwrap_or_default())
     }
 
-    /// Answers [`QueueRequest::ReadLetters`]: at least the first letter, and more up to 2 MiB.
+    /// Answers `QueueRequest::ReadLetters`: at least the first letter, and more up to 2 MiB.
     pub(in crate::queues) async fn stored_letters(
         self,
         log: LogId,

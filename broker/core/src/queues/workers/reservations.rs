@@ -238,7 +238,7 @@ async fn tell(shared: &Shared, request: TypedRequest<bool>) -> bool {
 }
 
 impl WorkQueues<'_> {
-    /// Answers [`QueueRequest::Reserve`]. Returns whether the member is clear on this node.
+    /// Answers `QueueRequest::Reserve`. Returns whether the member is clear on this node.
     pub(in crate::queues) fn note_reservation(self, reservation: &Reservation) -> Result<bool, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         let &Reservation { ref group, member: ref id, node, ticket, is_over } = reservation;
