@@ -92,6 +92,11 @@ error_table! {
         #[error("E3555 input: {0}; nothing was appended: remove the cause, then send the whole input again")]
         ConditionalInput(InputError) => NotCommitted,
         #[error(
+            "E3556 port {port} would serve both Kafka clients and the HTTP of node {node}; nothing was started: move \
+             --kafka-port or --base-port"
+        )]
+        PortsOverlap { port: u16, node: u64 } => NotCommitted,
+        #[error(
             "E3370 {}: is a copy of the folder of process {pid}, which still runs and has the cluster's ports; nothing was \
              started: stop the original cluster first, or read the copy with `tidelog segment` or `tidelog import`",
             folder.display()

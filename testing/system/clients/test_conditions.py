@@ -11,6 +11,8 @@ import pytest
 
 from system.clients.features import Feature
 from system.clients.proxy import Api, Fate, Proxy
+from system.harness.kafka import send
+from system.harness.processes import until
 
 HEADER = "tidelog-expected-offset"
 # Two such values exceed the batches of the driver for franz-go.
@@ -118,3 +120,17 @@ def test_lost_answers_to_conditions(run):
         proxy.disturb(Api.PRODUCE, Fate.LOSE_ANSWER, 1)
         assert "offset" not in writer.append(0, None, None)[0]
         writer.compare_with_log()
+
+
+@pytest.mark.quick
+def test_a_conflict_with_acks_0_loses_no_other_record(shared_cluster):
+    """Regression: the conflict closed the connection, and librdkafka had already sent further records on it."""
+    topic = "conditions-without-answers"
+    shared_cluster.create(topic, "--set", "conditional.append.enable=true")
+    producer = shared_cluster.kafka.producer({"acks": 0, "batch.num.messages": 1}, is_idempotent=False)
+    refused = {"value": "refused", "headers": {HEADER: "9"}}
+    plain = [str(number) for number in range(20)]
+
+    send(producer, [refused, *plain], topic=topic)
+    until("the last record", lambda: shared_cluster.values(topic)[-1:] == plain[-1:])
+    assert shared_cluster.values(topic) == plain

@@ -177,11 +177,14 @@ impl Layout {
     /// existing certificate authority that no such call created belongs to another cluster and is
     /// kept. If a port of a node is in use, it creates nothing.
     pub(crate) fn make(dir: &Path, shape: Shape) -> Result<Self> {
-        if let Some(base_port) = shape.base_port.filter(|port| *port != 0) {
-            (0..shape.nodes.unwrap_or(NODES_DEFAULT)).try_for_each(|node| ports::check(base_port, node))?;
+        let nodes = shape.nodes.unwrap_or(NODES_DEFAULT);
+        let base_port = shape.base_port.filter(|port| *port != 0);
+        if let Some(base_port) = base_port {
+            (0..nodes).try_for_each(|node| ports::check(base_port, node))?;
         }
         if let Some(first) = shape.kafka_port {
-            (0..shape.nodes.unwrap_or(NODES_DEFAULT)).try_for_each(|node| ports::check_kafka(first, node))?;
+            base_port.map_or(Ok(()), |base_port| ports::check_apart(base_port, first, nodes))?;
+            (0..nodes).try_for_each(|node| ports::check_kafka(first, node))?;
         }
         Self::make_with(dir, shape, &certs::new_authority()?)
     }

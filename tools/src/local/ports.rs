@@ -95,6 +95,18 @@ pub(super) fn check_kafka(first: u16, node: u64) -> Result<()> {
     if is_free && !is_shadowed { Ok(()) } else { Err(CliError::PortsTaken { node, first: port, last: port }) }
 }
 
+/// Checks that no node would serve HTTP on the Kafka port of a node.
+pub(super) fn check_apart(base_port: u16, kafka_first: u16, nodes: u64) -> Result<()> {
+    let is_for_kafka = |port| (0..nodes).any(|node| kafka_port(kafka_first, node) == Some(port));
+    for node in 0..nodes {
+        let http_port = addresses(Ipv4Addr::LOCALHOST, base_port, node).map(|all| all.admin.port());
+        if let Some(port) = http_port.filter(|port| is_for_kafka(*port)) {
+            return Err(CliError::PortsOverlap { port, node });
+        }
+    }
+    Ok(())
+}
+
 /// Checks that the ports of a new node are free.
 pub(super) fn check(base_port: u16, node: u64) -> Result<()> {
     let first =

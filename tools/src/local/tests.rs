@@ -421,6 +421,17 @@ async fn a_copy_of_a_running_cluster_neither_starts_nor_stops_the_original() {
     assert_eq!(stop(&renamed, 20, true).await.unwrap(), [(0, Stopped::NotRunning), (1, Stopped::Gracefully)]);
 }
 
+/// Regression: the node failed at its start, and the message named a configuration file that was already removed.
+#[test]
+fn a_new_cluster_is_refused_if_a_kafka_port_is_also_an_http_port() {
+    let dir = folder();
+    let ports = Ports::reserve();
+    let shape = Shape { nodes: Some(2), kafka_port: Some(ports.first() + 2), ..single_node(&ports) };
+
+    assert!(matches!(Layout::make(dir.path(), shape), Err(CliError::PortsOverlap { node: 0, .. })));
+    assert!(Layout::load(dir.path()).unwrap().is_none());
+}
+
 /// Regression: another program had the Kafka port of one node. `up` created that node without a listener and said
 /// "ready", so the partitions that it led had no leader for Kafka clients.
 #[test]

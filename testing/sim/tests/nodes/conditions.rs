@@ -152,6 +152,22 @@ fn the_retry_of_a_success_through_a_new_leader_is_a_success() {
 }
 
 #[test]
+fn a_condition_waits_for_the_apply_version_that_knows_it() {
+    cluster().play(async |cluster| {
+        cluster.nodes[2].apply_version_max = 2;
+        let (_, log) = cluster.begin().await;
+        let batch = expecting(3, stamp(1, 0));
+        let early = propose(cluster, 1, log, EndsAt(Offset(3)), &batch).await.await;
+        assert_ne!(early.unwrap_err().reply().retry, Retry::Never);
+
+        cluster.kill(2);
+        cluster.nodes[2].apply_version_max = APPLY_VERSION;
+        cluster.start(2).await;
+        assert_eq!(send(cluster, log, EndsAt(Offset(3)), &batch).await, Ok((3, false)));
+    });
+}
+
+#[test]
 fn a_header_counts_only_in_a_channel_with_the_setting() {
     cluster().play(async |cluster| {
         let (_, log) = begin(cluster).await;
@@ -179,6 +195,28 @@ fn a_leader_with_an_old_catalogue_does_not_ignore_the_header() {
         assert!(matches!(refused, Err(BrokerError::NotReady { .. })), "{refused:?}");
         cluster.links.join();
         assert_eq!(send(cluster, log, InHeaders, &batch).await, conflict(9, 3));
+    });
+}
+
+/// A client with `acks=0` never learns of an error, so a refusal would lose its record.
+#[test]
+fn a_client_that_cannot_retry_waits_until_the_leader_knows_the_settings() {
+    cluster().play(async |cluster| {
+        let (group, log) = begin(cluster).await;
+        cluster.broker(1).cluster().transfer_leader(group, NodeId(2)).await.unwrap();
+        cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
+        cluster.cut(0, 2);
+        let pipeline = cluster.broker(2).records().pipeline();
+        pipeline.client_cannot_retry();
+
+        let producing = produce(&pipeline, None, expecting(9, stamp(1, 0)));
+        let healing = async {
+            cluster.pause(Duration::from_secs(3)).await;
+            cluster.links.join();
+        };
+        let (produced, ()) = tokio::join!(producing, healing);
+        assert_eq!(produced, Ok(3));
+        cluster.wait_for_records(log, 4).await;
     });
 }
 
