@@ -44,6 +44,8 @@ class Start:
 
     seconds: float
     resident_bytes: int
+    # The resident memory without the pages of programs and other files.
+    anonymous_bytes: int
     written_bytes: int
 
 
@@ -97,10 +99,12 @@ def measure(spawn, server, data):
     seconds = time.monotonic() - started
 
     pids = process_tree(process.pid)
-    resident = total(pids, "status", "VmRSS") * 1_024
+    # Two processes of `tidelog dev` map the same program. A sum of RSS would count its pages twice, and PSS counts them once.
+    resident = total(pids, "smaps_rollup", "Pss") * 1_024
+    anonymous = total(pids, "smaps_rollup", "Anonymous") * 1_024
     # The kernel does not count writes to a tmpfs, and the files do not show what was overwritten.
     allocated = int(run("du", "--summarize", "--block-size=1", data).split()[0])
-    return Start(seconds, resident, max(total(pids, "io", "write_bytes"), allocated))
+    return Start(seconds, resident, anonymous, max(total(pids, "io", "write_bytes"), allocated))
 
 
 class ColdKafka(ApacheKafka):
@@ -143,7 +147,8 @@ def median_of(name, starts):
     times = [start.seconds for start in starts]
     print(
         f"\n{name}: {median.seconds:.3f} s ({min(times):.3f} to {max(times):.3f}), "
-        f"{median.resident_bytes / MIB:.0f} MiB resident, {median.written_bytes / MIB:.1f} MiB written"
+        f"{median.resident_bytes / MIB:.0f} MiB resident, of which {median.anonymous_bytes / MIB:.0f} anonymous, "
+        f"{median.written_bytes / MIB:.1f} MiB written"
     )
     return median
 
